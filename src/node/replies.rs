@@ -130,10 +130,15 @@ impl ReplyRow {
     }
 
     pub fn of_version_8(request: &Request, if_equal: Option<&Bytes>, view: &View) -> Option<Self> {
+        let fingerprint = Some(hash64(&codec::encode(&(&request.key, common_to_attempts(&request.op), if_equal))));
+        Some(Self { key: Self::key_of(request, view)?, fingerprint })
+    }
+
+    /// Returns the key of the row for `request`, from cluster version 8 on.
+    pub fn key_of(request: &Request, view: &View) -> Option<Key> {
         // Replicas recognize an ID anywhere in its partition, so a write to any key there must find this row.
         let first_slot = *slots_of(view.partition_of(&request.key.bytes), view.layout.partitions).start();
-        let fingerprint = Some(hash64(&codec::encode(&(&request.key, common_to_attempts(&request.op), if_equal))));
-        Some(Self { key: reserved_key(first_slot, &[&request.op_id?.0]), fingerprint })
+        Some(reserved_key(first_slot, &[&request.op_id?.0]))
     }
 
     /// Returns the row that an attempt before `upgrade finalize` has used.

@@ -178,7 +178,7 @@ pub(crate) enum SerialBody {
         vote: Vote,
         applied: u64,
     },
-    /// Asks a node that has not answered a forwarded command whether it is alive.
+    /// Asks whether the receiver has disk space. It also makes the receiver check that the partition's other owners respond.
     Ping,
     Pong,
     /// Reports that the sender's disk is nearly full. It takes the place of `Pong`, and also answers `Ask` and `Forward`.

@@ -142,6 +142,9 @@ pub struct Replica {
     /// The partitions that may hold writes without their operation IDs (see `repair::operation_sync`). The number grows
     /// with each such write.
     pub(super) id_gaps: BTreeMap<Partition, u64>,
+    /// For each partition, the monotonic time at which a serial write last arrived without its operation ID. `None` stands for
+    /// some time since `now_us`.
+    serial_id_gaps: BTreeMap<Partition, Option<u64>>,
     /// The total number of log entries in all loaded partitions.
     pub log_entries: u64,
     log_size: LogSize,
@@ -190,6 +193,7 @@ impl Replica {
             due: BTreeSet::new(),
             resets: BTreeMap::new(),
             id_gaps: BTreeMap::new(),
+            serial_id_gaps: BTreeMap::new(),
             log_entries: 0,
             log_size: LogSize::new(partitions),
             amnesia: false,

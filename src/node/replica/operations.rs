@@ -10,7 +10,7 @@ use super::log::log_entry;
 use super::{LogEntry, Overlay, Replica, decode, gc};
 use crate::data::clock::Now;
 use crate::data::context::Context;
-use crate::data::id::{Dot, OpId, Partition};
+use crate::data::id::{Dot, Incarnation, OpId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::path::Component;
 use crate::data::row::Tally;
@@ -122,6 +122,30 @@ impl Replica {
     pub fn forget_recent(&mut self, now_us: u64, keep_us: u64) {
         self.now_us = now_us;
         self.recent.forget(now_us.saturating_sub(keep_us));
+        self.serial_id_gaps.retain(|_, at_us| now_us.saturating_sub(*at_us.get_or_insert(now_us)) < RECENT_US);
+    }
+
+    /// Returns true if this replica knows the operation ID of every serial write that it has applied since `since_us`.
+    pub(crate) fn knows_serial_ids(&self, partition: Partition, since_us: u64) -> bool {
+        self.recent.complete_from_us <= since_us
+            && self.serial_id_gaps.get(&partition).is_none_or(|at_us| at_us.is_some_and(|at_us| at_us < since_us))
+    }
+
+    /// Records that the IDs of the partition's serial writes so far may be unknown, after a start or a copy of rows.
+    pub(crate) fn doubt_serial_ids(&mut self, partition: Partition, now_us: Option<u64>) {
+        if self.loaded(partition).is_none_or(|state| state.seen.greatest(Incarnation::SERIAL) > 0) {
+            self.serial_id_gaps.insert(partition, now_us);
+        }
+    }
+
+    /// Applies a delta from a chosen proposal. If such a delta has no operation ID, it never had one.
+    pub(crate) fn apply_chosen(&mut self, overlay: &mut Overlay, now: Now, delta: &Delta) -> Result<(), StoreError> {
+        let location = self.locate(&delta.key);
+        let gap = self.serial_id_gaps.get(&location.partition).copied();
+        self.apply_delta_at(overlay, now, &location, delta, false)?;
+        self.serial_id_gaps.remove(&location.partition);
+        self.serial_id_gaps.extend(gap.map(|at_us| (location.partition, at_us)));
+        Ok(())
     }
 
     /// Opens an ID gap if a mutation from another node has arrived without an operation ID. Repaired rows and rebuilt
@@ -181,7 +205,12 @@ impl Replica {
         dot: Dot,
         entry: &LogEntry,
     ) -> Result<(), StoreError> {
-        let Some(op_id) = entry.op_id else { return Ok(()) };
+        let Some(op_id) = entry.op_id else {
+            if dot.incarnation == Incarnation::SERIAL && entry.key.namespace != REPLIES {
+                self.doubt_serial_ids(partition, Some(now.mono_us));
+            }
+            return Ok(());
+        };
         let mut known = Known { dot, tally: entry.tally };
         // A retried increment must not overwrite the record that a tally already contains the operation.
         if entry.paths.iter().any(|path| path.op_id().is_some())
@@ -298,7 +327,6 @@ pub(crate) fn count_operations(store: &dyn Storage, partition: Partition) -> Res
 mod tests {
     use super::*;
     use crate::data::clock::{Hlc, Stamp};
-    use crate::data::id::Incarnation;
 
     #[test]
     fn a_record_is_read_with_and_without_a_reply() {

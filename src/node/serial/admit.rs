@@ -47,6 +47,7 @@ impl Serial {
         let mut call = Box::new(Call { request, if_equal, stores_reply });
         // The leader finds every earlier attempt by itself.
         call.request.take_unknown_attempt();
+        call.request.set_resent(false);
         let task = match step {
             Some(step) => Task::Step(call, step),
             None => Task::Single(call),

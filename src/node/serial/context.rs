@@ -1,5 +1,6 @@
 //! The shard state that serial commands work on.
 
+use super::voter::LOYALTY_US;
 use crate::data::clock::Now;
 use crate::data::context::Context;
 use crate::data::id::{Incarnation, NodeId, Partition};
@@ -8,6 +9,7 @@ use crate::data::op::RequestError;
 use crate::node::anti_entropy::AntiEntropy;
 use crate::node::effects::Effects;
 use crate::node::fence::Fences;
+use crate::node::health::Health;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{ShardOptions, Stats};
 use crate::node::replica::{Overlay, Replica};
@@ -24,6 +26,7 @@ pub(crate) struct SerialContext<'a, 'b> {
     pub replica: &'a mut Replica,
     pub exchange: &'a mut AntiEntropy,
     pub fences: &'a Fences,
+    pub health: &'a mut Health,
     pub overlay: &'a mut Overlay<'b>,
     pub out: &'a mut Effects,
     pub stats: &'a mut Stats,
@@ -62,7 +65,7 @@ impl SerialContext<'_, '_> {
     /// Applies a chosen write, even if its timestamp is too far ahead for the clock to follow.
     pub(super) fn apply_chosen(&mut self, delta: &Delta) -> Result<(), StoreError> {
         let _ = self.replica.clock.observe(self.now, delta.made, self.options.clock_ahead_max_ms);
-        self.replica.apply_delta(self.overlay, self.now, delta, false).map(drop)
+        self.replica.apply_chosen(self.overlay, self.now, delta)
     }
 
     /// Tells anti-entropy of a causal context that has just arrived, if it has dots that this replica lacks.
@@ -87,6 +90,21 @@ impl SerialContext<'_, '_> {
 
     pub(super) fn is_up(&self, node: NodeId) -> bool {
         node == self.options.me || self.view.is_up(node)
+    }
+
+    pub(super) fn responds(&self, node: NodeId) -> bool {
+        self.is_up(node) && !self.health.is_unresponsive(node)
+    }
+
+    /// Returns false only if the peer is down, or has been silent for longer than any voter stays loyal. A shorter silence
+    /// is a reason to route around a peer, but not to fail a command.
+    pub(super) fn may_respond(&self, node: NodeId) -> bool {
+        self.is_up(node) && !self.health.is_silent_for(node, self.now.mono_us, LOYALTY_US)
+    }
+
+    /// Returns true if `node` yields, and a responsive owner does not.
+    pub(super) fn steps_aside(&self, partition: Partition, node: NodeId) -> bool {
+        self.view.yields(node) && self.view.owners(partition).any(|it| !self.view.yields(it) && self.responds(it))
     }
 
     /// Returns the partition's other voters, without those whose data is no longer part of the cluster.

@@ -6,20 +6,22 @@
 use std::sync::{Arc, OnceLock};
 
 use super::SerialContext;
+use super::resend::{self, Attempt};
 use super::time::Clocks;
 use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::consistency::{Consistency, Receipt};
-use crate::data::id::{Incarnation, Partition};
+use crate::data::id::{Incarnation, OpId, Partition};
 use crate::data::lifetime::is_sealed;
 use crate::data::mutation::{Delta, Effect, Mutation};
 use crate::data::object::Object;
 use crate::data::op::{DeadlineCondition, Key, Op, Reply, Request, RequestError, Response};
-use crate::data::path::Path;
+use crate::data::path::{Component, Path, key_prefix, lookup_key};
 use crate::data::row::{Deadline, Generation, Put, Row};
 use crate::node::coordinator::{Attachment, Coordinator, Origin, RequestContext, check_op_id};
 use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Stats;
+use crate::node::replica::garbage::Omit;
 use crate::node::replica::gc::agreed;
 use crate::node::replica::{Overlay, Replica};
 use crate::node::replies::{ReplyRow, StoredReply, reply_lost};
@@ -27,6 +29,7 @@ use crate::ring::layout::{Layout, Member};
 use crate::ring::record::{PROVENANCE_VERSION, Record};
 use crate::ring::view::View;
 use crate::storage::{Buffered, Space, StoreError};
+use crate::wire::carriers::first_reply::CARRIED_BYTES_MAX;
 use crate::wire::message::PAGE_BYTES;
 use crate::wire::message::Scope;
 use crate::wire::serial::{Answer, Call, Place};
@@ -125,24 +128,93 @@ impl Draft {
     /// Runs a client's command, unless it is the retry of one that has run. `sender_ms` is the time from which its sender
     /// counts TTLs.
     pub fn run(&mut self, cx: &mut SerialContext, call: &Call, sender_ms: u64) -> Result<Answer, StoreError> {
-        let request = &call.request;
-        let row = call.stores_reply.then(|| ReplyRow::of(request, call.if_equal.as_ref(), cx.view)).flatten();
-        if let Some((row, op_id)) = row.as_ref().zip(request.op_id) {
-            let mut first = row.read(&self.execute(cx, Request::new(row.key.clone(), Op::Get))?);
-            if first.is_none() && cx.replica.known_op(cx.overlay, self.partition, op_id)?.is_some() {
-                if let Some(old) = ReplyRow::of_version_7(request) {
-                    first = old.read(&self.execute(cx, Request::new(old.key.clone(), Op::Get))?);
-                }
-                let recorded = Replica::recorded_reply(cx.overlay, self.partition, op_id)?;
-                first = first.or_else(|| StoredReply::decode(&recorded?.1, row.fingerprint));
-                first.get_or_insert(StoredReply { result: Err(reply_lost()), unchanged: true, place: None });
-            }
-            if let Some(first) = first {
-                cx.stats.add("duplicates_total", 1);
-                // Each voter of the next proposal has fsynced the first attempt, which lets the retry meet its level.
-                self.repeats_write |= !first.unchanged;
-                return Ok(self.answer(first, true));
-            }
+        self.run_attempt(cx, call, sender_ms, Attempt::Ordinary)
+    }
+
+    /// Returns true if the draft or the replica has a write with this ID.
+    fn knows(&self, cx: &SerialContext, op_id: OpId) -> Result<bool, StoreError> {
+        Ok(self.deltas.iter().any(|delta| delta.op_id == Some(op_id))
+            || cx.replica.known_op(cx.overlay, self.partition, op_id)?.is_some())
+    }
+
+    /// Returns true if a resent attempt may have overtaken this first one. It costs one lookup.
+    fn is_overtaken(&mut self, cx: &mut SerialContext, request: &Request) -> Result<bool, StoreError> {
+        let Some((key, op_id)) = ReplyRow::key_of(request, cx.view).zip(request.op_id) else { return Ok(false) };
+        let at = lookup_key(&key_prefix(self.partition, &key), &Path::new(Component::Register, ""));
+        let mut is_known = cx.replica.knows_recent(op_id) || self.fork.knows_recent(op_id);
+        self.with_fork(cx, |_, overlay, _| {
+            is_known |= overlay.get(Space::Rows, &at)?.is_some();
+            Ok(())
+        })?;
+        Ok(is_known && !cx.has_bug(InjectedBug::OvertakenAttemptsRun))
+    }
+
+    /// Returns the result of an earlier attempt of `request`, whose stored reply would be in `row`.
+    fn earlier_result(
+        &mut self,
+        cx: &mut SerialContext,
+        request: &Request,
+        row: &ReplyRow,
+        attempt: Attempt,
+    ) -> Result<Option<StoredReply>, StoreError> {
+        let mut first = row.read(&self.execute(cx, Request::new(row.key.clone(), Op::Get))?);
+        let Some(op_id) = request.op_id.filter(|_| first.is_none()) else { return Ok(first) };
+        let unknown = || StoredReply { result: Err(reply_lost()), unchanged: true, place: None };
+        if !self.knows(cx, op_id)? {
+            let Attempt::Resent { since_us } = attempt else { return Ok(None) };
+            return Ok((!cx.replica.knows_serial_ids(self.partition, since_us)).then(unknown));
+        }
+        if let Some(old) = ReplyRow::of_version_7(request) {
+            first = old.read(&self.execute(cx, Request::new(old.key.clone(), Op::Get))?);
+        }
+        let recorded = Replica::recorded_reply(cx.overlay, self.partition, op_id)?;
+        first = first.or_else(|| StoredReply::decode(&recorded?.1, row.fingerprint));
+        let drafted = self.deltas.iter().filter(|delta| delta.op_id == Some(op_id)).find_map(Delta::carried_reply);
+        if first.is_none()
+            && let Some((stamp, value)) = drafted.or_else(|| cx.replica.recent.replies.get(op_id))
+            && stamp.incarnation == Incarnation::SERIAL
+        {
+            first = resend::decode_reply(cx, self.partition, &request.key, &value)?;
+        }
+        Ok(Some(first.unwrap_or_else(unknown)))
+    }
+
+    /// Puts the reply to a first attempt into its delta. Returns false if the reply is too large.
+    fn carry(
+        &mut self,
+        cx: &mut SerialContext,
+        request: &Request,
+        reply: &StoredReply,
+        is_checked: bool,
+    ) -> Result<bool, StoreError> {
+        let value = resend::encode_reply(reply, (!is_checked).then_some(cx.seen(self.partition)?));
+        let own = self.deltas.iter_mut().rfind(|delta| delta.op_id == request.op_id);
+        let Some(delta) = own.filter(|_| value.len() <= CARRIED_BYTES_MAX) else { return Ok(false) };
+        self.bytes += value.len();
+        let stamp = Stamp { hlc: delta.made, incarnation: Incarnation::SERIAL };
+        delta.carry_reply((stamp, value));
+        Ok(true)
+    }
+
+    /// Like [`Draft::run`], for a command that a node may send twice.
+    pub fn run_attempt(
+        &mut self,
+        cx: &mut SerialContext,
+        call: &Call,
+        sender_ms: u64,
+        attempt: Attempt,
+    ) -> Result<Answer, StoreError> {
+        let (request, view) = (&call.request, cx.view);
+        let reply_row = || ReplyRow::of(request, call.if_equal.as_ref(), view);
+        let is_retry = call.stores_reply || attempt != Attempt::Ordinary && self.is_overtaken(cx, request)?;
+        let mut row = if is_retry { reply_row() } else { None };
+        if let Some(row) = &row
+            && let Some(first) = self.earlier_result(cx, request, row, attempt)?
+        {
+            cx.stats.add("duplicates_total", 1);
+            // Each voter of the next proposal has fsynced the first attempt, which lets the retry meet its level.
+            self.repeats_write |= !first.unchanged;
+            return Ok(self.answer(first, true));
         }
         // This refusal depends on the leader's clock, so it must not become the stored reply.
         if let Err(error) = check_op_id(cx.options, request, self.time_ms) {
@@ -156,6 +228,11 @@ impl Draft {
         let unchanged = self.position == before && !request.op.is_read();
         self.review_expiry(cx, &request.key, self.position > before)?;
         let reply = StoredReply { result, unchanged, place: Some(self.place()) };
+        if let Attempt::First { is_checked } = attempt {
+            let is_needed = !unchanged && view.version() >= PROVENANCE_VERSION;
+            let must_store = is_needed && !self.carry(cx, request, &reply, is_checked)? && is_checked;
+            row = if must_store { reply_row() } else { None };
+        }
         // A key that is too large is deleted in pages, of which the last may carry the same ID.
         if let Some(row) = row.filter(|_| !matches!(reply.result, Err(RequestError::CollectionTooLarge { .. }))) {
             // If the reply is too large for a value or for the proposal, a retry is still recognized by its operation ID.
@@ -168,14 +245,14 @@ impl Draft {
         Ok(self.answer(reply, false))
     }
 
-    pub fn exists(&mut self, cx: &SerialContext, key: &Key) -> Result<bool, StoreError> {
+    pub fn exists(&mut self, cx: &mut SerialContext, key: &Key) -> Result<bool, StoreError> {
         self.review_expiry(cx, key, false)?;
         Ok(self.execute(cx, Request::new(key.clone(), Op::Exists))? == Ok(Reply::Bool(true)))
     }
 
     fn execute_if_equal(
         &mut self,
-        cx: &SerialContext,
+        cx: &mut SerialContext,
         call: &Call,
         clocks: Clocks,
     ) -> Result<Result<Reply, RequestError>, StoreError> {
@@ -197,7 +274,7 @@ impl Draft {
     }
 
     /// Returns true if the key has too many entries to list in one proposal without delaying other commands.
-    fn is_large(&mut self, cx: &SerialContext, key: &Key) -> Result<bool, StoreError> {
+    fn is_large(&mut self, cx: &mut SerialContext, key: &Key) -> Result<bool, StoreError> {
         let (most, mut is_large) = (LISTED_ENTRIES_MAX.min(cx.options.entries_max), false);
         self.with_fork(cx, |draft, overlay, _| {
             is_large = !draft.fork.is_plain_text(overlay, key)?
@@ -207,14 +284,14 @@ impl Draft {
         Ok(is_large)
     }
 
-    fn execute(&mut self, cx: &SerialContext, request: Request) -> Result<Result<Reply, RequestError>, StoreError> {
+    fn execute(&mut self, cx: &mut SerialContext, request: Request) -> Result<Result<Reply, RequestError>, StoreError> {
         let request = Request { consistency: Consistency::ONE, fresh: true, alike: false, ..request };
-        let mut out = Effects::default();
+        let (mut out, options) = (Effects::default(), cx.options);
         self.with_fork(cx, |draft, overlay, now| {
             let mut solo = RequestContext {
                 now,
                 view: &draft.view,
-                options: cx.options,
+                options,
                 replica: &mut draft.fork,
                 hints: &mut Default::default(),
                 repairs: &mut Default::default(),
@@ -236,12 +313,13 @@ impl Draft {
     }
 
     /// Makes sure that all later commands agree with the current command about whether `key` has expired.
-    fn review_expiry(&mut self, cx: &SerialContext, key: &Key, has_written: bool) -> Result<(), StoreError> {
+    fn review_expiry(&mut self, cx: &mut SerialContext, key: &Key, has_written: bool) -> Result<(), StoreError> {
         if self.fork.loaded(self.partition).is_none_or(|state| !state.ends) {
             return Ok(());
         }
+        let (uses_local_clock, version) = (cx.has_bug(InjectedBug::ExpiryByLocalClock), cx.view.version());
         self.with_fork(cx, |draft, overlay, now| {
-            let object = Object::new(draft.fork.read(overlay, key, &Scope::Text)?);
+            let object = Object::new(draft.fork.read_live(overlay, key, &Scope::Text, (Omit::Expired, now.wall_ms))?);
             for (generation, stamp, at_ms) in expiries(&object) {
                 let (at_ms, keeps_place) = match at_ms {
                     // A slower clock would revive the generation.
@@ -251,12 +329,12 @@ impl Draft {
                             let floor = agreed(overlay, draft.partition)?;
                             stamp.hlc < floor && at_ms < floor.wall_ms()
                         };
-                        if is_closing || cx.has_bug(InjectedBug::ExpiryByLocalClock) {
+                        if is_closing || uses_local_clock {
                             continue;
                         }
                         // The length of the TTL still shows which plain writes have followed the expiry.
                         let ttl_ms = at_ms.saturating_sub(stamp.hlc.wall_ms());
-                        (Some(if cx.view.version() >= PROVENANCE_VERSION { ttl_ms } else { ENDED_MS }), true)
+                        (Some(if version >= PROVENANCE_VERSION { ttl_ms } else { ENDED_MS }), true)
                     }
                     // Garbage collection has reopened the generation by a plain write. A leader that lacked that write
                     // would take the new entries for expired, so the draft repeats it.
@@ -281,11 +359,15 @@ impl Draft {
     /// Calls `run` with the fork's overlay and time, and collects the deltas that it builds.
     fn with_fork(
         &mut self,
-        cx: &SerialContext,
+        cx: &mut SerialContext,
         run: impl FnOnce(&mut Self, &mut Overlay, Now) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let mut overlay = Overlay::resume(cx.overlay.store(), std::mem::take(&mut self.writes));
-        run(self, &mut overlay, Now { wall_ms: self.time_ms, ..cx.now })?;
+        let now = Now { wall_ms: self.time_ms, ..cx.now };
+        cx.replica.swap_clutter(&mut self.fork);
+        let result = run(self, &mut overlay, now);
+        cx.replica.swap_clutter(&mut self.fork);
+        result?;
         self.writes = overlay.suspend();
         for delta in self.fork.take_journal() {
             self.position += delta.mutations.len() as u64;

@@ -73,6 +73,7 @@ impl Leader {
         // If this node's own proposal is still the highest, no other leader has decided anything since.
         if self.flight.proposed_in != Some(proposal.round) {
             self.requeue_flight();
+            self.queue.iter_mut().filter(|command| command.is_in_doubt).for_each(|command| command.prepare_resend(cx));
             let may_have_run = |command: &Command| command.is_in_doubt && !command.is_repeatable();
             self.fail_queued(cx, may_have_run, &missed("the decision of the partition's previous leader"));
         }

@@ -44,7 +44,7 @@ const ROUND_US_MAX: u64 = 5_000_000;
 /// The parts of the shard's serial state that a leader uses.
 pub(super) struct LeaderContext<'a> {
     pub voter: &'a mut Voter,
-    pub peers: &'a mut Peers,
+    pub peers: &'a Peers,
     pub solo: &'a SoloView,
     pub nonce: &'a mut u64,
 }
@@ -304,7 +304,7 @@ impl Leader {
         let Objection::Outbid(rival) = objection else { return Some(Successor(Some(objector))) };
         // An idle leader that has been displaced yields, because two that both stand again may both give up.
         let was_confirming = matches!(&self.stage, Stage::Deciding(poll) if poll.proposal().is_none());
-        if was_confirming && rival.node != cx.options.me && shared.peers.responds(cx, rival.node) {
+        if was_confirming && rival.node != cx.options.me && cx.responds(rival.node) {
             return Some(Successor(Some(rival.node)));
         }
         self.highest_rival = self.highest_rival.max(Some(rival));
@@ -366,7 +366,10 @@ impl Leader {
         {
             let earlier = draft.deltas.len();
             let answer = match &command.task {
-                Task::Single(call) => draft.run(cx, call, command.sender_ms)?,
+                Task::Single(call) => {
+                    let attempt = command.attempt(cx, self.is_confirmed(cx, &command));
+                    draft.run_attempt(cx, call, command.sender_ms, attempt)?
+                }
                 Task::Settle => {
                     self.must_propose = true;
                     draft.verdict(true)
@@ -457,10 +460,10 @@ impl Leader {
         let acks = poll.acks(cx);
         let wants_more = || self.flight.commands.iter().any(|entry| unmet_level(cx, entry, &acks).is_some());
         if poll.age_us(cx) < STUCK_US && wants_more() {
-            // The pings let later commands be refused at once, so that a cut link stalls the partition only once.
+            // A lasting silence lets later commands be refused at once, so that a cut link stalls the partition only once.
             let mut absent = cx.other_voters(self.partition);
             absent.retain(|node| !poll.consents.contains_key(node) && shared.peers.may_vote(cx, self.partition, *node));
-            absent.iter().for_each(|node| shared.peers.ping(cx, *node, self.partition));
+            absent.iter().for_each(|node| cx.health.expect(*node, self.partition, cx.now.mono_us));
             if !absent.is_empty() {
                 return Ok(None);
             }

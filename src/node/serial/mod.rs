@@ -12,6 +12,7 @@
 //! | `admit` | decides whether a request is serial, and validates it |
 //! | `command` | holds a command from its arrival to its answer |
 //! | `route`, `peers` | bring a command to the leader, past nodes that do not answer |
+//! | `resend` | lets a write go to a second leader, and run once |
 //! | `leader`, `election`, `unit` | turn commands and transactions into proposals |
 //! | `survey` | answers reads at any owner |
 //! | `draft` | runs commands on a fork of the replica |
@@ -29,6 +30,7 @@ mod leader;
 mod peers;
 mod poll;
 mod recover;
+mod resend;
 mod route;
 mod survey;
 mod time;
@@ -91,11 +93,13 @@ struct Register {
     reads: survey::Reads,
     /// The time of this register's entry in `wakes`, or `u64::MAX`.
     due_us: u64,
+    /// False until the register first advances in this process.
+    has_started: bool,
 }
 
 impl Register {
     fn new(voter: Voter) -> Self {
-        Self { voter, leader: None, inquiry: None, reads: Default::default(), due_us: u64::MAX }
+        Self { voter, leader: None, inquiry: None, reads: Default::default(), due_us: u64::MAX, has_started: false }
     }
 }
 
@@ -138,11 +142,22 @@ impl Serial {
     }
 
     pub fn handle_link_down(&mut self, node: NodeId) {
-        self.peers.lost(node);
+        self.peers.forget(node);
+        self.router.lose_link(node);
     }
 
-    pub fn handle_peer_up(&mut self, node: NodeId) {
-        self.peers.connected(node);
+    /// Moves on the commands, surveys and votes that await a peer which has just become unresponsive.
+    pub fn handle_unresponsive(&mut self, node: NodeId, now_us: u64) {
+        self.router.due_us = self.router.due_us.and(Some(now_us));
+        for (_, partition) in &self.wakes {
+            if let Some(register) = self.registers.get_mut(partition) {
+                register.voter.stop_awaiting(node, now_us);
+                self.ready.push(*partition);
+            }
+        }
+    }
+
+    pub fn handle_peer_up(&mut self) {
         self.hurry_inquiries();
     }
 
@@ -213,14 +228,6 @@ impl Serial {
         if !has_room && (matches!(body, SerialBody::Ask { .. }) || body.is_forward()) {
             cx.send(node, partition, SerialBody::NoRoom);
         }
-        if matches!(body, SerialBody::Answer { .. } | SerialBody::Reply { .. } | SerialBody::Pong | SerialBody::NoRoom)
-            || matches!(body, SerialBody::Report { .. })
-        {
-            if !self.peers.has_answered_lately(node, cx.now.mono_us) {
-                self.router.resume(cx);
-            }
-            self.peers.answered(node, cx.now.mono_us);
-        }
         match body {
             SerialBody::Forward(command) => self.handle_forward(cx, sender, command, None),
             SerialBody::DatedForward { command, sender_ms } => {
@@ -229,10 +236,17 @@ impl Serial {
             SerialBody::Answer { ticket, answer } => self.handle_answer(cx, node, ticket, *answer),
             SerialBody::Ping => {
                 cx.send(node, partition, if has_room { SerialBody::Pong } else { SerialBody::NoRoom });
+                // The sender may be about to leave the leader. This node's own patience must not begin only then.
+                for voter in cx.other_voters(partition) {
+                    if voter != node && cx.is_up(voter) {
+                        cx.health.expect(voter, partition, cx.now.mono_us);
+                    }
+                }
                 Ok(())
             }
             SerialBody::Pong | SerialBody::NoRoom => {
                 self.peers.set_room(node, body == SerialBody::Pong, cx.now.mono_us);
+                self.router.resume(cx, node);
                 Ok(())
             }
             // Majorities intersect only if all voters of a round agree on who votes.
@@ -257,7 +271,7 @@ impl Serial {
             (SerialBody::Chosen(round), ..) => voter.apply(cx, round)?,
             (SerialBody::Reply { round, result }, Some(leader), _) => leader.handle_reply(cx, node, round, result)?,
             (SerialBody::Survey { ticket }, ..) => {
-                let report = voter.report(cx, &self.peers)?;
+                let report = voter.report(cx)?;
                 cx.send(node, partition, SerialBody::Report { ticket, report });
                 return Ok(());
             }
@@ -292,9 +306,13 @@ impl Serial {
     }
 
     fn advance(&mut self, cx: &mut SerialContext, partition: Partition) -> Result<(), StoreError> {
-        let Some(Register { voter, leader, inquiry, reads, .. }) = self.registers.get_mut(&partition) else {
+        let Some(Register { voter, leader, inquiry, reads, has_started, .. }) = self.registers.get_mut(&partition)
+        else {
             return Ok(());
         };
+        if !std::mem::replace(has_started, true) && cx.seen(partition)?.greatest(Incarnation::SERIAL) > 0 {
+            cx.replica.doubt_serial_ids(partition, Some(cx.now.mono_us));
+        }
         inquiry.take_if(|inquiry| inquiry.advance(cx, voter));
         // The consents of a restarted owner depend on whether the others respond, which the failure detector cannot tell.
         if voter.vote.promised.is_some() && cx.replica.loaded(partition).is_some_and(|state| state.tail_lost) {
@@ -302,7 +320,7 @@ impl Serial {
         }
         let mut homeless = Vec::new();
         if let Some(active) = leader {
-            let mut shared = LeaderContext { voter, peers: &mut self.peers, solo: &self.solo, nonce: &mut self.next };
+            let mut shared = LeaderContext { voter, peers: &self.peers, solo: &self.solo, nonce: &mut self.next };
             if let Some(successor) = active.advance(cx, &mut shared)? {
                 homeless = active.take_commands();
                 homeless.iter_mut().for_each(|command| command.refusers.retain(|node| Some(*node) != successor.0));
@@ -312,7 +330,7 @@ impl Serial {
             }
         }
         homeless.extend(voter.advance(cx, &self.peers)?);
-        let unanswered = reads.advance(cx, (voter, &mut self.peers, &self.solo), &mut self.next)?;
+        let unanswered = reads.advance(cx, (voter, &self.solo), &mut self.next)?;
         let due_us = leader.iter().map(|leader| leader.due_us(cx)).chain(inquiry.iter().map(Inquiry::due_us));
         let due_us = due_us.fold(voter.due_us(cx), u64::min).min(reads.due_us(cx.now.mono_us));
         self.wake(partition, due_us);

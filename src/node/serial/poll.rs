@@ -45,7 +45,7 @@ impl Poll {
         round: Round,
         question: Question,
     ) -> Result<Self, StoreError> {
-        let consents = BTreeMap::from([(cx.options.me, shared.voter.consent(cx, shared.peers, round, &question)?)]);
+        let consents = BTreeMap::from([(cx.options.me, shared.voter.consent(cx, round, &question)?)]);
         let (partition, began_us) = (shared.voter.partition, cx.now.mono_us);
         let mut poll =
             Self { partition, round, question, consents, recovering: BTreeSet::new(), began_us, repeat_at_us: 0 };

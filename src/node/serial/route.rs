@@ -1,14 +1,13 @@
 //! Brings a command to its partition's leader, or makes this node stand for election.
 //!
 //! Routing affects only speed: the votes keep two leaders from both succeeding. A write that may have reached a leader
-//! is sent again only if its reply is stored.
+//! is sent again only if the next leader can recognize it (`resend`).
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::command::{Command, Origin};
 use super::context::missed;
 use super::leader::Leader;
-use super::peers::PING_US;
 use super::unit::unit_lost;
 use super::{Register, Sender, Serial, SerialContext};
 use crate::data::id::{NodeId, Partition};
@@ -19,13 +18,11 @@ use crate::wire::message::Ticket;
 use crate::wire::serial::{Answer, Forwarded, SerialBody, Task};
 
 /// The interval at which forwarded commands are reviewed, and paused ones are routed again.
-const REVIEW_US: u64 = 50_000;
+pub(super) const REVIEW_US: u64 = 20_000;
 /// A command that has been passed on this often pauses before each further hop, so that outdated routes can expire.
 const QUICK_HOPS_MAX: usize = 4;
-/// How long a node remembers the peer through which it reaches a partition's leader.
-const DETOUR_US: u64 = 2_000_000;
-/// A command that cannot be sent again waits this long for an unresponsive node.
-const GIVE_UP_US: u64 = 1_000_000;
+/// How long a node relies on a route that has worked, such as the peer through which it reaches a partition's leader.
+const ROUTE_US: u64 = 2_000_000;
 /// A forwarded command ends up to this much earlier than its sender's wait, so that a refusal arrives in time.
 const ANSWER_US: u64 = 150_000;
 
@@ -36,6 +33,8 @@ pub(super) struct Router {
     paused: Vec<Command>,
     /// For some partitions, a peer that is the leader or can reach it, and the time until which that is assumed.
     detours: BTreeMap<Partition, (NodeId, u64)>,
+    /// The peers that must answer a ping before they get a paused command.
+    pinged: BTreeSet<NodeId>,
     pub due_us: Option<u64>,
 }
 
@@ -43,9 +42,22 @@ struct Forward {
     command: Command,
     to: NodeId,
     sent_us: u64,
+    /// True if the link has broken since.
+    is_lost: bool,
+    /// True once the other owners have been told that `to` is late.
+    has_alerted: bool,
 }
 
 impl Forward {
+    /// Returns true if the command should go to another node, or fail if it cannot.
+    fn is_hopeless(&self, cx: &SerialContext) -> bool {
+        let is_movable = self.command.is_repeatable() || self.command.may_be_resent(cx);
+        match self.command.task {
+            Task::Single(_) if is_movable => self.is_lost || !cx.responds(self.to),
+            _ => !cx.may_respond(self.to) || self.is_lost && !cx.responds(self.to),
+        }
+    }
+
     fn unanswered(mut self) -> Command {
         self.command.is_in_doubt |= self.command.writes();
         self.command.refusers.push(self.to);
@@ -56,7 +68,7 @@ impl Forward {
 impl Router {
     /// Sends the partition's commands to `node` for a while, if it is set.
     pub fn prefer(&mut self, partition: Partition, node: Option<NodeId>, now_us: u64) {
-        self.detours.extend(node.map(|node| (partition, (node, now_us + DETOUR_US))));
+        self.detours.extend(node.map(|node| (partition, (node, now_us + ROUTE_US))));
     }
 
     pub fn commands(&self) -> impl Iterator<Item = &Command> {
@@ -76,9 +88,14 @@ impl Router {
         self.due_us = Some(self.due_us.unwrap_or(cx.now.mono_us + REVIEW_US).min(deadline_us));
     }
 
-    /// Ends the pause of all commands.
-    pub fn resume(&mut self, cx: &SerialContext) {
-        if !self.paused.is_empty() {
+    pub fn lose_link(&mut self, node: NodeId) {
+        self.forwards.values_mut().for_each(|forward| forward.is_lost |= forward.to == node);
+        self.due_us = self.due_us.and(Some(0));
+    }
+
+    /// Ends the pause of all commands, if one of them has waited for the answer of `node` to a ping.
+    pub fn resume(&mut self, cx: &SerialContext, node: NodeId) {
+        if self.pinged.remove(&node) {
             self.review_by(cx, cx.now.mono_us);
         }
     }
@@ -123,9 +140,7 @@ impl Serial {
         };
         match self.registers.get_mut(&partition).filter(is_free) {
             Some(Register { reads, .. })
-                if may_survey
-                    && reads.takes(&command)
-                    && cx.is_majority(partition, |node| self.peers.responds(cx, node)) =>
+                if may_survey && reads.takes(&command) && cx.is_majority(partition, |node| cx.responds(node)) =>
             {
                 reads.push(command);
                 self.ready.push(partition);
@@ -137,6 +152,9 @@ impl Serial {
 
     /// Routes a command that the local leader has given up.
     pub(super) fn route_again(&mut self, cx: &mut SerialContext, mut command: Command) -> Result<(), StoreError> {
+        if command.is_in_doubt {
+            command.prepare_resend(cx);
+        }
         if command.is_in_doubt && !command.is_repeatable() {
             command.fail(cx, missed("the decision of the partition's next leader"));
             return Ok(());
@@ -156,11 +174,9 @@ impl Serial {
     pub(super) fn route(&mut self, cx: &mut SerialContext, mut command: Command) -> Result<(), StoreError> {
         let (partition, view) = (command.partition, cx.view);
         let full = view.write_owners(partition).find(|node| !self.peers.has_room(*node) && cx.is_up(*node));
-        // The answers show who has returned, and who has room again.
+        // The answers show who has room again.
         for voter in view.write_owners(partition) {
-            if !self.peers.responds(cx, voter) && view.is_owner(partition, voter)
-                || full.is_some() && voter != cx.options.me
-            {
+            if full.is_some() && voter != cx.options.me {
                 self.peers.ping(cx, voter, partition);
             }
         }
@@ -197,7 +213,7 @@ impl Serial {
         let is_recovering = self.registers.get(&partition).is_some_and(|register| !register.voter.may_vote());
         cx.no_majority(partition, |node| match node == cx.options.me {
             true => is_recovering.then_some(super::poll::RECOVERING),
-            false => (!self.peers.responds(cx, node)).then_some("unreachable"),
+            false => (!cx.responds(node)).then_some("unreachable"),
         })
     }
 
@@ -213,8 +229,15 @@ impl Serial {
             && cx.is_majority(partition, |node| cx.is_up(node));
         let followed = register.and_then(|register| register.voter.leader(cx, &self.peers));
         // The other nodes have stopped routing to a dormant leader. If it kept its own commands, it would duel with the
-        // first owner.
-        let is_dormant = followed != Some(me) && leader.is_some_and(|leader| leader.is_idle());
+        // first owner. The same holds for a leader that yields.
+        let is_successor = |node: NodeId| {
+            !view.yields(node)
+                && cx.responds(node)
+                && !command.path.contains(&node)
+                && !command.refusers.contains(&node)
+        };
+        let hands_over = view.yields(me) && !command.continues_unit() && view.owners(partition).any(is_successor);
+        let is_dormant = followed != Some(me) && leader.is_some_and(|leader| leader.is_idle() || hands_over);
         let takes =
             |leader: &Leader| !leader.is_stuck(cx) && (!command.continues_unit() || leader.has_unit_of(command));
         if may_lead && !is_dormant && leader.is_some_and(|leader| takes(leader)) {
@@ -227,8 +250,11 @@ impl Serial {
             let others = view.owners(partition).filter(|node| *node != me);
             is_fit = may_lead && !state.novice && !cx.exchange.is_lagging(partition, &state.seen, others);
         }
-        let is_usable = |node: NodeId| node != me && self.peers.responds(cx, node) && !command.refusers.contains(&node);
+        // The steps of an open unit have no other leader to go to.
+        let responds = |node: NodeId| if command.continues_unit() { cx.may_respond(node) } else { cx.responds(node) };
+        let is_usable = |node: NodeId| node != me && responds(node) && !command.refusers.contains(&node);
         let detour = self.router.detours.get(&partition).filter(|(_, until_us)| cx.now.mono_us < *until_us);
+        let detour = detour.filter(|(node, _)| command.continues_unit() || !cx.steps_aside(partition, *node));
         let known = detour.map(|(node, _)| *node).into_iter().chain(followed).find(|node| is_usable(*node));
         if known.is_some() || command.continues_unit() {
             return Ok(known);
@@ -238,11 +264,11 @@ impl Serial {
             return Ok(None);
         }
         if is_spared {
-            return Ok(view.owners(partition).find(|node| is_usable(*node) && self.peers.has_room(*node)));
+            return Ok(view.coordinators(partition).find(|node| is_usable(*node) && self.peers.has_room(*node)));
         }
         // An earlier owner on the path has declined to lead. A later one has only deferred to this node.
         let is_later =
-            |node: NodeId| view.owners(partition).skip_while(|owner| *owner != me).any(|owner| owner == node);
+            |node: NodeId| view.coordinators(partition).skip_while(|owner| *owner != me).any(|owner| owner == node);
         let suits = |node: &NodeId| match *node == me {
             true => is_fit && leader.is_none() || may_lead && is_dormant,
             false => {
@@ -251,7 +277,7 @@ impl Serial {
                     && (!command.path.contains(node) || leader.is_none() && command.path == [*node] && is_later(*node))
             }
         };
-        Ok(view.owners(partition).find(suits).or(may_lead.then_some(me)))
+        Ok(view.coordinators(partition).find(suits).or(may_lead.then_some(me)))
     }
 
     fn lead(&mut self, cx: &mut SerialContext, command: Command) {
@@ -266,9 +292,10 @@ impl Serial {
         if count >= cx.options.requests_max {
             return command.fail(cx, RequestError::Overloaded(format!("{count} serial commands are in flight")));
         }
-        // An idle link may have been cut long ago, and a command that is lost on it would have an unknown outcome.
-        if !command.is_repeatable() && !command.continues_unit() && !self.peers.has_answered_lately(to, cx.now.mono_us)
-        {
+        // An idle link may have been cut long ago, and a command that cannot be sent again would fail on it.
+        let is_at_risk = !command.is_repeatable() && !command.may_be_resent(cx) && !command.continues_unit();
+        if is_at_risk && cx.now.mono_us >= cx.health.answered_us(to) + ROUTE_US {
+            self.router.pinged.insert(to);
             self.peers.ping(cx, to, command.partition);
             return self.router.pause(cx, command);
         }
@@ -288,7 +315,9 @@ impl Serial {
         cx.send(to, command.partition, body);
         cx.stats.add("forwards_total", 1);
         self.router.review_by(cx, command.deadline_us);
-        self.router.forwards.insert(self.next, Forward { command, to, sent_us: cx.now.mono_us });
+        self.router
+            .forwards
+            .insert(self.next, Forward { command, to, sent_us: cx.now.mono_us, is_lost: false, has_alerted: false });
     }
 
     pub(super) fn handle_answer(
@@ -308,6 +337,9 @@ impl Serial {
         command.is_in_doubt |= error.outcome() == Outcome::Unknown;
         // After a timeout, the command may still be on its way to the leader.
         let has_not_run = !command.is_in_doubt && !matches!(error, RequestError::Timeout { .. });
+        if !has_not_run && matches!(command.origin, Origin::Client { .. }) {
+            command.prepare_resend(cx);
+        }
         let is_harmless = command.is_repeatable() || has_not_run && !command.continues_unit();
         // Only the first node tries other owners. Otherwise the attempts would multiply along the path.
         if !is_harmless || !matches!(command.origin, Origin::Client { .. }) || is_decisive(cx, &command) {
@@ -319,28 +351,35 @@ impl Serial {
         self.route(cx, command)
     }
 
-    /// Pings the nodes that are slow to answer, gives up on those that stay silent, and routes the paused commands.
+    /// Takes the forwarded commands back from unresponsive nodes, and routes the paused commands.
     pub(super) fn review_forwards(&mut self, cx: &mut SerialContext) -> Result<(), StoreError> {
         let now_us = cx.now.mono_us;
         if self.router.due_us.take_if(|due_us| *due_us <= now_us).is_none() {
             return Ok(());
         }
-        for (ticket, forward) in std::mem::take(&mut self.router.forwards) {
-            let Forward { command, to, sent_us } = &forward;
-            if now_us >= sent_us + PING_US {
-                self.peers.ping(cx, *to, command.partition);
+        let mut alerts = BTreeSet::new();
+        for (ticket, mut forward) in std::mem::take(&mut self.router.forwards) {
+            let (to, partition) = (forward.to, forward.command.partition);
+            if forward.command.has_expired(cx) || forward.is_hopeless(cx) {
+                let mut command = forward.unanswered();
+                if command.has_expired(cx) || !command.is_repeatable() && !command.may_be_resent(cx) {
+                    let error = missed(cx.view.name_of(to));
+                    command.fail(cx, error);
+                } else {
+                    command.prepare_resend(cx);
+                    self.router.paused.push(command);
+                }
+                continue;
             }
-            let is_silent = !self.peers.responds(cx, *to);
-            if command.has_expired(cx) || is_silent && !command.is_repeatable() && now_us >= sent_us + GIVE_UP_US {
-                let error = missed(cx.view.name_of(*to));
-                forward.unanswered().fail(cx, error);
-            } else if is_silent && command.is_repeatable() {
-                self.router.paused.push(forward.unanswered());
-            } else {
-                self.router.review_by(cx, command.deadline_us);
-                self.router.forwards.insert(ticket, forward);
+            cx.health.expect(to, partition, forward.sent_us);
+            if cx.health.is_late(to) && !std::mem::replace(&mut forward.has_alerted, true) {
+                let others = cx.other_voters(partition).into_iter().filter(|node| *node != to && cx.is_up(*node));
+                alerts.extend(others.map(|node| (node, partition)));
             }
+            self.router.review_by(cx, forward.command.deadline_us);
+            self.router.forwards.insert(ticket, forward);
         }
+        alerts.into_iter().for_each(|(node, partition)| cx.send(node, partition, SerialBody::Ping));
         std::mem::take(&mut self.router.paused).into_iter().try_for_each(|command| self.route(cx, command))
     }
 

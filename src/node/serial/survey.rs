@@ -11,8 +11,8 @@
 use super::SerialContext;
 use super::command::Command;
 use super::draft::{Draft, SoloView};
-use super::peers::Peers;
 use super::poll::{self, Consents, ack};
+use super::route::REVIEW_US;
 use super::time::not_before;
 use super::voter::Voter;
 use crate::data::consistency::Ack;
@@ -104,24 +104,27 @@ impl Reads {
     pub fn advance(
         &mut self,
         cx: &mut SerialContext,
-        (voter, peers, solo): (&Voter, &mut Peers, &SoloView),
+        (voter, solo): (&Voter, &SoloView),
         next: &mut Ticket,
     ) -> Result<Vec<Command>, StoreError> {
         let (partition, mut unanswered) = (voter.partition, Vec::new());
         if !self.waiting.is_empty() {
             *next += 1;
             let has_expiries = cx.replica.state(cx.overlay, partition)?.ends;
-            let leader =
-                voter.vote.promised.map(|ballot| ballot.node).filter(|node| has_expiries && peers.responds(cx, *node));
+            let leader = voter
+                .vote
+                .promised
+                .map(|ballot| ballot.node)
+                .filter(|node| has_expiries && cx.responds(*node) && !cx.steps_aside(partition, *node));
             let mut survey = PositionPoll::start(cx, partition, *next, leader, std::mem::take(&mut self.waiting));
             survey.repaired_count = repaired_count(cx, voter)?;
-            survey.hear(cx.options.me, voter.report(cx, peers)?);
+            survey.hear(cx.options.me, voter.report(cx)?);
             self.surveys.push(survey);
         }
         for mut survey in std::mem::take(&mut self.surveys) {
             // A page of anti-entropy can end inside a proposal that was chosen after the reports.
             match if voter.may_vote() && repaired_count(cx, voter)? == survey.repaired_count {
-                survey.progress(cx, partition)?
+                survey.progress(cx, voter)?
             } else {
                 Progress::Failed
             } {
@@ -131,10 +134,7 @@ impl Reads {
                     let time_ms = not_before(cx, reported_ms, voter.decided_ms);
                     unanswered.extend(survey.answer(cx, partition, solo, time_ms)?);
                 }
-                Progress::Failed => {
-                    survey.awaited.iter().for_each(|node| peers.ping(cx, *node, partition));
-                    unanswered.extend(survey.commands);
-                }
+                Progress::Failed => unanswered.extend(survey.commands),
             }
         }
         Ok(unanswered)
@@ -183,8 +183,9 @@ impl PositionPoll {
         self.consents.entry(from).or_insert(consent);
     }
 
-    fn progress(&mut self, cx: &mut SerialContext, partition: Partition) -> Result<Progress, StoreError> {
-        let now_us = cx.now.mono_us;
+    fn progress(&mut self, cx: &mut SerialContext, voter: &Voter) -> Result<Progress, StoreError> {
+        let (now_us, partition) = (cx.now.mono_us, voter.partition);
+        self.awaited.retain(|node| cx.responds(*node));
         if cx.is_majority(partition, |node| self.consents.contains_key(&node)) {
             let waited_us = now_us - *self.reported_us.get_or_insert(now_us);
             let needed = if cx.has_bug(InjectedBug::AcceptedWritesUnawaited) { 0 } else { self.position };
@@ -199,6 +200,19 @@ impl PositionPoll {
                 && (!checks || poll::has_majority_writes(cx, partition, &self.consents)?)
             {
                 return Ok(Progress::Ready(time_ms));
+            }
+            // Only a new leader can decide a position that no replica has applied.
+            let is_undecided =
+                applied < needed && self.consents.values().all(|it| it.seen.upto(Incarnation::SERIAL) < needed);
+            if is_undecided && voter.vote.promised.is_some_and(|ballot| !cx.responds(ballot.node)) {
+                return Ok(Progress::Failed);
+            }
+            // A report may have stopped the leader's clock just before it failed.
+            let leader = voter.vote.promised.map(|ballot| ballot.node);
+            if let Some(leader) =
+                leader.filter(|node| waited_us >= REVIEW_US && *node != cx.options.me && cx.is_up(*node))
+            {
+                cx.health.expect(leader, partition, now_us - waited_us);
             }
             poll::pull(cx, partition, &self.consents, waited_us)?;
         }

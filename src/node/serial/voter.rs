@@ -124,6 +124,14 @@ impl Voter {
         self.settle_at_us
     }
 
+    /// Ends a shortened wait for the decision, if the proposal is from `leader`, which has become unresponsive.
+    pub fn stop_awaiting(&mut self, leader: NodeId, now_us: u64) {
+        let is_proposer = self.vote.accepted.as_ref().is_some_and(|proposal| proposal.round.ballot.node == leader);
+        if is_proposer && self.settle_at_us <= now_us + HURRY_US {
+            self.settle_at_us = now_us;
+        }
+    }
+
     /// Raises this vote to `vote` wherever that is higher, and has it fsynced before any serial message leaves.
     pub fn raise(&mut self, cx: &mut SerialContext, vote: Vote) {
         let round = |vote: &Vote| vote.accepted.as_ref().map(|proposal| proposal.round);
@@ -144,7 +152,9 @@ impl Voter {
     /// Returns the partition's leader, if it has recently been active.
     pub fn leader(&self, cx: &SerialContext, peers: &Peers) -> Option<NodeId> {
         let (Round { ballot, .. }, since_us) = self.followed?;
-        let is_able = peers.responds(cx, ballot.node) && !peers.spares(cx, self.partition, ballot.node);
+        let is_able = cx.responds(ballot.node)
+            && !cx.steps_aside(self.partition, ballot.node)
+            && !peers.spares(cx, self.partition, ballot.node);
         (cx.now.mono_us < since_us + LOYALTY_US && is_able).then_some(ballot.node)
     }
 
@@ -180,7 +190,7 @@ impl Voter {
                         return cx.note_context(asker, partition, seen);
                     }
                 }
-                Ok(self.consent(cx, peers, round, &question)?)
+                Ok(self.consent(cx, round, &question)?)
             }
         };
         cx.send(asker, partition, SerialBody::Reply { round, result });
@@ -203,7 +213,6 @@ impl Voter {
     pub fn consent(
         &mut self,
         cx: &mut SerialContext,
-        peers: &Peers,
         round: Round,
         question: &Question,
     ) -> Result<Consent, StoreError> {
@@ -223,12 +232,12 @@ impl Voter {
                 self.raise(cx, Vote { promised, accepted: Some(proposal.clone()) });
             }
         }
-        Ok(Consent { accepted, ..self.plain_consent(cx, peers)? })
+        Ok(Consent { accepted, ..self.plain_consent(cx)? })
     }
 
     /// Answers a survey. The voter promises nothing, and stores nothing.
-    pub fn report(&self, cx: &mut SerialContext, peers: &Peers) -> Result<Option<Report>, StoreError> {
-        let consent = self.plain_consent(cx, peers)?;
+    pub fn report(&self, cx: &mut SerialContext) -> Result<Option<Report>, StoreError> {
+        let consent = self.plain_consent(cx)?;
         let (last, time_ms) =
             self.vote.accepted.as_ref().map_or((0, 0), |proposal| (proposal.last(), proposal.time_ms));
         let place = Place {
@@ -239,10 +248,10 @@ impl Voter {
     }
 
     /// Returns a consent that tells only which writes the replica has.
-    fn plain_consent(&self, cx: &mut SerialContext, peers: &Peers) -> Result<Consent, StoreError> {
+    fn plain_consent(&self, cx: &mut SerialContext) -> Result<Consent, StoreError> {
         // A restarted owner catches up only once all others respond. Until then, a leader must not wait for the plain
         // writes that the owner may have lost with its power, or a majority could not serve.
-        let can_catch_up = cx.view.owners(self.partition).all(|node| peers.responds(cx, node));
+        let can_catch_up = cx.view.owners(self.partition).all(|node| cx.responds(node));
         let state = cx.replica.state(cx.overlay, self.partition)?;
         let is_bootstrapping = state.novice || state.tail_lost && can_catch_up;
         Ok(Consent { seen: cx.seen(self.partition)?.clone(), is_bootstrapping, accepted: None })

@@ -23,6 +23,7 @@ impl Shard {
             replica: &mut self.replica,
             exchange: &mut self.background.repair.anti_entropy,
             fences: &self.fences,
+            health: &mut self.coordinator.peers,
             overlay,
             out,
             stats: &mut self.stats,

@@ -3,6 +3,8 @@
 //! `fresh: false` cannot say that, because every write with a client's own ID has it. The request therefore has both `alike`
 //! and `mixes`, which no earlier release sets together. Such a release would obey `mixes` and skip the type check, so
 //! nodes and clients send the pair only from version 9.
+//!
+//! Between nodes, a serial write with both `alike` and `fresh` repeats a first attempt that has stored no reply.
 
 use super::op::Decoded;
 use crate::data::op::Request;
@@ -20,6 +22,17 @@ impl Request {
         if (!self.mixes || self.op.only_removes()) && self.rerun() == Rerun::Irreversible {
             (self.alike, self.mixes) = (true, true);
         }
+    }
+
+    /// Marks a serial write as resent or not. Its leader has no other use for `fresh`.
+    pub(crate) fn set_resent(&mut self, is_resent: bool) {
+        if is_resent || self.alike {
+            (self.alike, self.fresh) = (true, is_resent);
+        }
+    }
+
+    pub(crate) fn is_resent(&self) -> bool {
+        self.alike && self.fresh
     }
 
     /// Restores the ordinary meaning of the fields. Returns true if they reported an attempt with an unknown outcome.

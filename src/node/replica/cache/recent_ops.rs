@@ -68,6 +68,8 @@ pub struct RecentOps {
     /// The latest creation time of an operation ID in any hash table but the newest. A later ID can only be in the
     /// newest table.
     older_ms: u64,
+    /// The cache still has every ID that was inserted at or after this monotonic time.
+    pub(crate) complete_from_us: u64,
     hasher: Seeded,
     pub(crate) forwarded: ForwardedTallies,
     pub(crate) replies: RecentReplies,
@@ -81,6 +83,7 @@ impl RecentOps {
             keep_us: RECENT_US,
             generations: VecDeque::new(),
             older_ms: 0,
+            complete_from_us: 0,
             hasher,
             forwarded: Default::default(),
             replies: Default::default(),
@@ -148,7 +151,9 @@ impl RecentOps {
             let room = if self.generations.is_empty() { 0 } else { self.generation_len };
             let known = HashMap::with_capacity_and_hasher(room, self.hasher);
             self.generations.push_front(Generation { known, last_us: at_us, oldest_ms: u64::MAX, newest_ms: 0 });
-            self.generations.truncate(self.generations_max);
+            while self.generations.len() > self.generations_max {
+                self.evict();
+            }
         }
         let newest = self.generations.front_mut().expect("a generation was pushed above");
         newest.known.insert(op_id, known);
@@ -160,8 +165,13 @@ impl RecentOps {
     /// Evicts the hash tables of operation IDs whose last insertion was before `before_us`.
     pub fn forget(&mut self, before_us: u64) {
         while self.generations.back().is_some_and(|oldest| oldest.last_us < before_us) {
-            self.generations.pop_back();
+            self.evict();
         }
+    }
+
+    fn evict(&mut self) {
+        let after_us = self.generations.pop_back().map_or(0, |oldest| oldest.last_us.saturating_add(1));
+        self.complete_from_us = self.complete_from_us.max(after_us);
     }
 }
 

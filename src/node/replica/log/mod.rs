@@ -228,10 +228,13 @@ impl Replica {
                             }
                         }
                     }
-                    if let Some(op_id) =
-                        one.op_id.filter(|_| one.remember && self.planted != InjectedBug::RepliesLeftBehind)
-                        && let Some(copy) = Self::recorded_reply(overlay, partition, op_id)?
-                    {
+                    let reply = match one.op_id.filter(|_| self.planted != InjectedBug::RepliesLeftBehind) {
+                        Some(op_id) if one.remember => Self::recorded_reply(overlay, partition, op_id)?,
+                        // The receiver may be a new leader, to which the write is about to be resent.
+                        Some(op_id) if one.dot.incarnation == Incarnation::SERIAL => self.recent.replies.get(op_id),
+                        _ => None,
+                    };
+                    if let Some(copy) = reply {
                         bytes += copy.1.len();
                         one.carry_reply(&copy);
                     }

@@ -119,13 +119,12 @@ impl Replica {
                 self.log_dot(overlay, now, partition, entry.dot, &noted)?;
             }
             if let Some((op_id, copy)) = noted.op_id.zip(reply) {
-                self.store_record(
-                    overlay,
-                    partition,
-                    op_id,
-                    Known { dot: entry.dot, tally: noted.tally },
-                    Some(&copy),
-                )?;
+                if noted.remember {
+                    let known = Known { dot: entry.dot, tally: noted.tally };
+                    self.store_record(overlay, partition, op_id, known, Some(&copy))?;
+                } else {
+                    self.recent.replies.insert(op_id, copy, now.mono_us);
+                }
             }
             self.deduplicate_entry(overlay, now, partition, entry.dot, &noted, again)?;
         }
@@ -495,8 +494,9 @@ impl Replica {
         // Dots received as rows have no complete entry in this log, so a peer that lacks them needs a full sync too.
         self.advance_log_start(overlay, partition, seen)?;
         self.open_id_gap(partition);
+        self.state(overlay, partition)?.seen.join(seen);
+        self.doubt_serial_ids(partition, None);
         let state = self.state(overlay, partition)?;
-        state.seen.join(seen);
         state.unsure = left;
         let known = state.seen.clone();
         state.dead.retain(|dot| {

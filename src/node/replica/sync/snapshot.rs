@@ -193,6 +193,7 @@ impl Replica {
         gc::load(overlay, partition, state)?;
         // The sender may still have been fetching operation IDs.
         self.open_id_gap(partition);
+        self.doubt_serial_ids(partition, Some(now.mono_us));
         self.apply_own_writes(overlay, now, partition, own)
     }
 
