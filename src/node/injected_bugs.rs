@@ -275,6 +275,14 @@ injected_bugs! {
     TurnsUnordered = 210, "turns_unordered": "a unit waits for its declared keys in one fixed order";
     CyclesKept = 211, "cycles_kept": "units that wait for each other's computed keys break the cycle";
     WatchedWritesMissed = 212, "watched_writes_missed": "a write to a watched key aborts a default transaction";
+    OvertakenAttemptsRun = 122, "overtaken_attempts_run":
+        "the first attempt of a serial write does not run after a resent one";
+    UnknownIdsTakenForNew = 123, "unknown_ids_taken_for_new":
+        "a resent serial write runs only at a leader that cannot have missed its first attempt";
+    RevivedEntriesSkipped = 124, "revived_entries_skipped":
+        "a read stops skipping expired entries when their TTL turns out to be extended";
+    AbridgedRowsMerged = 125, "abridged_rows_merged":
+        "replies without their garbage count only if the coordinator has all their dots";
 }
 
 // The former name, kept so that existing programs still compile.

@@ -203,6 +203,11 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("read_repairs_left_total", "read repairs left to anti-entropy because the repair queue was full"),
     ("read_repairs_total", "read repairs sent to owners"),
     ("reads_confirmed_by_context_total", "reads that other owners confirmed by their causal contexts"),
+    (
+        "reads_abridged_repeated_total",
+        "reads that needed a key's garbage after all, because the coordinator lacked a write",
+    ),
+    ("reads_abridged_total", "read phases that skipped the garbage of a key with many expired or removed rows"),
     ("reads_doubted_total", "reads that re-read owners in full although their digests matched"),
     ("reads_total", "read requests received from clients"),
     ("repairs_taken_total", "read repairs received from other nodes"),
@@ -226,6 +231,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ),
     ("serial_proposals_total", "groups of serial writes that this node proposed"),
     ("serial_redrafts_total", "groups of serial writes that ran again because the leader had missed a plain write"),
+    ("serial_resends_total", "serial writes that a node sent again because their leader had failed or changed"),
     (
         "session_reads_widened_total",
         "read phases that asked other nodes because the local replica did not satisfy a session",

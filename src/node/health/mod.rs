@@ -119,6 +119,11 @@ impl Health {
         self.peers.get(&node).map_or(0, |peer| peer.heard_us)
     }
 
+    /// Returns the time of the peer's last answer, or 0 if it has sent none.
+    pub fn answered_us(&self, node: NodeId) -> u64 {
+        self.peers.get(&node).map_or(0, |peer| peer.answered_us)
+    }
+
     /// Returns the peer's round trip. Without even a handshake, a peer counts as being as far as the farthest other one.
     pub fn round_trip_us(&self, node: NodeId) -> u64 {
         self.measured_us(node).unwrap_or(self.farthest_us)

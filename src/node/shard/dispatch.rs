@@ -10,10 +10,12 @@ use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Traffic;
 use crate::node::replica::cache::packed::digest;
+use crate::node::replica::garbage::Omit;
 use crate::node::replica::{Overlay, Replica};
 use crate::node::replies::{REPLIES, ReplyRow};
 use crate::node::scrub::scrubber::read_once;
 use crate::storage::StoreError;
+use crate::wire::carriers::abridged;
 use crate::wire::control::{HandoverBody, HandoverMessage};
 use crate::wire::increments::Increments;
 use crate::wire::message::{Body, Fence, Kept, LogRow, PeerMessage, Reading, Refusal, RepairRow, Role, Rows, Scope};
@@ -376,7 +378,13 @@ impl Shard {
                 self.replica.objects.hits += 1;
                 Rows::Same
             } else {
-                let object = Object::new(self.replica.read(overlay, &key, &scope)?);
+                let object = Object::new(match theirs.and_then(abridged::decode) {
+                    Some((omits_expired, wall_ms)) => {
+                        let omit = if omits_expired { Omit::Expired } else { Omit::Removed };
+                        self.replica.read_abridged(overlay, &key, &scope, (omit, wall_ms))?
+                    }
+                    None => self.replica.read(overlay, &key, &scope)?,
+                });
                 if theirs.is_some_and(|theirs| theirs == digest(&object.rows)) {
                     Rows::Same
                 } else {

@@ -92,6 +92,7 @@ impl Shard {
     ) -> Result<(), StoreError> {
         self.stats.add("peers_unresponsive_total", 1);
         self.wake_scans(now, node);
+        self.serial.handle_unresponsive(node, now.mono_us);
         let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
         coordinator.stop_awaiting(&mut cx, node)
     }

@@ -98,7 +98,7 @@ impl Shard {
             return;
         }
         self.coordinator.note_message(peer, now.mono_us);
-        self.serial.handle_peer_up(peer);
+        self.serial.handle_peer_up();
         let (Background { repair, handoff, gc, .. }, cx) = &mut self.split_background(now, overlay, out);
         cx.replica.may_lack(|partition| cx.view.is_holder(partition, peer));
         repair.handle_peer_up(now, peer);

@@ -129,12 +129,17 @@ pub(super) fn generation_for_addition(out: &mut Mutations, facts: &Facts, named:
     }
     let named = named.filter(|_| is_retry_row || unexpired(object, facts.wall_ms) < NAMED_GENERATIONS_MAX);
     // A generation that has expired since the first attempt must not restart.
-    let named = named.map(|op_id| Generation(hash64(&op_id.0) | 1));
+    let named = named.map(named_by);
     match named.filter(|generation| !object.rows.contains_key(&Path::deadline(*generation))) {
         Some(generation) if !facts.fresh => rejoin_generation(out, facts, generation),
         Some(generation) => start_generation(out, object, generation),
         None => start_generation(out, object, out.new_generation()),
     }
+}
+
+/// Returns the generation that all attempts of an operation start.
+pub(crate) fn named_by(op_id: OpId) -> Generation {
+    Generation(hash64(&op_id.0) | 1)
 }
 
 /// Returns the anchor of an addition such as `SADD`: the key's live entry whose expiry the addition adopts. Returns

@@ -12,7 +12,7 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::{Reply, RequestError};
 use crate::data::path::Path;
-use crate::data::row::Row;
+use crate::data::row::{Generation, Row};
 use crate::data::sorted::SortedOp;
 use crate::wire::message::Scope;
 
@@ -82,6 +82,14 @@ impl Walk {
         match self {
             Self::Sorted(walk) => walk.scope(),
             Self::List(walk) => walk.scope(),
+        }
+    }
+
+    /// Returns the list of expired generations that the walk's reads carry.
+    pub fn expired(&self) -> &[Generation] {
+        match self {
+            Self::Sorted(walk) => walk.expired(),
+            Self::List(walk) => walk.expired(),
         }
     }
 

@@ -12,12 +12,14 @@
 //! | `scope` | a range of a sorted set, and its summary | a reserved name in `Scope::Fields`, and a sibling row |
 //! | `stretch` | a part of a list, and its outline | the same |
 //! | `expired` | the expiry rows by which those two reads skip entries | further TTL generations in their lists |
+//! | `abridged` | a read without the key's garbage | a reserved digest in `Body::Read` |
 //! | `attempt` | an earlier attempt with an unknown outcome | `Request::alike` together with `Request::mixes` |
 //! | `first_reply` | the reply to a write, for its retries | a delta's anchor, a log entry's row, or further operation IDs |
 //! | `scan` | the namespace of a key scan; `SCAN TYPE zset` | the top bytes of the limit; the top bit of the count |
 //! | `probe` | a probe of a peer's health | `Body::AskTallied` without operation IDs |
 //! | `error` | a denial, a feature that is not finalized, or invalid input | the text of `RequestError::BadConsistency` |
 
+pub(crate) mod abridged;
 mod attempt;
 mod error;
 pub(crate) mod expired;

@@ -81,7 +81,7 @@ pub(super) fn merge_replies(
     let as_of = cx.as_of(running.partition)?;
     let owner = local.is_some();
     let mut held: Vec<(NodeId, ReplicaRows)> = Vec::with_capacity(1 + same.len() + replies.len());
-    if let Some(LocalRead { held: mut local, plain, seen, version, resets, .. }) = local {
+    if let Some(LocalRead { held: mut local, plain, seen, version, resets, is_abridged, .. }) = local {
         let state = cx.replica.state(cx.overlay, running.partition)?;
         if state.forgotten != resets {
             // The partition was reset since the local read, so the local rows no longer match the causal context.
@@ -100,7 +100,9 @@ pub(super) fn merge_replies(
         }
         let mut asked = Object { rows: std::mem::take(&mut local.rows) };
         // The local rows may have changed since the other replicas were asked, even if none has replied.
+        // Abridged rows have just been read again.
         let overtaken = !agreed
+            && !is_abridged
             && !asked_others.is_empty()
             && cx.options.planted != InjectedBug::OvertakingWritesMissed
             && !cx.replica.is_unchanged(cx.overlay, &running.request.key, version)?;

@@ -11,6 +11,7 @@ use crate::data::object::Object;
 use crate::data::path::Component;
 use crate::node::coordinator::RequestContext;
 use crate::node::coordinator::request::InFlightRequest;
+use crate::node::replica::garbage::Omit;
 use crate::node::types::emptying::{named_entries, removes_all};
 use crate::node::types::facts::{Found, Reach};
 use crate::storage::StoreError;
@@ -79,7 +80,8 @@ impl InFlightRequest {
         if !is_emptied {
             return Ok(false);
         }
-        let all_types = Object::new(cx.replica.read(cx.overlay, found.key, &Scope::Glance)?);
+        let all_types =
+            Object::new(cx.replica.read_live(cx.overlay, found.key, &Scope::Glance, (Omit::Expired, found.wall_ms))?);
         Ok(!self.needs.rows.has_foreign(&all_types, found.wall_ms))
     }
 }

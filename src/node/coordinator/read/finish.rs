@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use smallvec::SmallVec;
 
+use super::abridged;
 use super::decision::{Merged, ReadDecision, merge_replies};
 use super::gather::has_too_many_entries;
 use super::merge;
@@ -24,6 +25,7 @@ use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::read_repair::MissingRows;
 use crate::node::replica::cache::object_cache::Mask;
+use crate::node::replica::garbage::Omit;
 use crate::node::types::facts::Found;
 use crate::node::types::key::{hides_some, may_be_reset};
 use crate::node::types::needs::Handling;
@@ -39,11 +41,14 @@ impl Coordinator {
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
-        reads: Box<ReadPhase>,
+        mut reads: Box<ReadPhase>,
     ) -> Result<(), StoreError> {
         if !reads.asked.is_empty() && !self.try_lock_key(&mut running) {
             self.await_key(cx, running, Some(reads));
             return Ok(());
+        }
+        if !abridged::reconcile(cx, &running, &mut reads)? {
+            return self.restart(cx, running, Restart::DigestsInsufficient);
         }
         if running.bounded.is_some() {
             running.note_read(cx, Some(&reads))?;
@@ -310,7 +315,9 @@ impl Coordinator {
         let mut local = Object::new(if replaces && has_too_many_entries(cx, key)? {
             cx.replica.read_visible(cx.overlay, key, wall_ms, cx.options.entries_max + 1)?
         } else {
-            cx.replica.read(cx.overlay, key, if replaces { &Scope::Everything } else { &Scope::Glance })?
+            let (scope, omit) =
+                if replaces { (Scope::Everything, Omit::Removed) } else { (Scope::Glance, Omit::Expired) };
+            cx.replica.read_live(cx.overlay, key, &scope, (omit, wall_ms))?
         });
         // The first rows may all be removed or expired, while later ones are live.
         if !replaces && hides_some(&local, wall_ms) {

@@ -2,12 +2,12 @@
 
 use smallvec::SmallVec;
 
-use super::emptying;
 use super::level::Breadth;
 use super::merge::ReplicaRows;
 use super::phase::{LocalRead, ReadPhase, Reread, is_owner};
 use super::plan::{Counts, Purpose, ReadPlan};
 use super::ranges::Phases;
+use super::{abridged, emptying};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::id::{NodeId, Partition};
 use crate::data::object::Object;
@@ -22,13 +22,15 @@ use crate::node::coordinator::request::{InFlightRequest, ProbeState, REPLY_WAIT_
 use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::{Coordinator, ENTRIES_BYTES_MAX, RequestContext, ack, owners};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::garbage::Omit;
 use crate::node::replica::read;
 use crate::node::types::facts::Reach;
 use crate::node::types::needs::{Handling, Needs};
-use crate::ring::record::OUTCOMES_VERSION;
+use crate::ring::record::{OUTCOMES_VERSION, PROVENANCE_VERSION};
 use crate::storage::StoreError;
+use crate::wire::carriers;
 use crate::wire::levels::LevelBody;
-use crate::wire::message::{Body, Reading, Refusal, Rows, Scope, Ticket};
+use crate::wire::message::{Body, Reading, Refusal, Rows, Ticket};
 
 /// A request that no other owner can coordinate checks at this interval whether the local replay has ended.
 const REPLAY_POLL_MS: u64 = 10;
@@ -218,7 +220,7 @@ impl Coordinator {
             return Ok(());
         }
         if owner {
-            reads.local = Some(read_locally(cx, &running, &reads.scope, is_get, alone)?);
+            reads.local = Some(read_locally(cx, &running, &reads, is_get, alone)?);
         } else {
             reads.hinted = cx.hints.of_key(cx.overlay, partition, &running.request.key)?;
             reads.has_own_hints = !reads.hinted.is_empty();
@@ -672,25 +674,39 @@ fn needs_order(cx: &RequestContext, running: &InFlightRequest) -> bool {
 fn read_locally(
     cx: &mut RequestContext,
     running: &InFlightRequest,
-    scope: &Scope,
+    reads: &ReadPhase,
     is_get: bool,
     alone: bool,
 ) -> Result<LocalRead, StoreError> {
-    let (key, partition) = (&running.request.key, running.partition);
+    let (key, partition, scope) = (&running.request.key, running.partition, &reads.scope);
     // A read that needs no other replica has already tried the cache above.
     let plain = if is_get && !alone { cx.replica.plain_text(cx.overlay, key).cloned() } else { None };
     cx.replica.objects.hits += u64::from(plain.is_some());
-    let rows = if plain.is_some() { Vec::new() } else { cx.replica.read(cx.overlay, key, scope)? };
+    let (omit, wall_ms) = abridged::abridgement(cx, running);
+    let may_abridge = alone || matches!(reads.reread, Reread::NotSent) && cx.view.version() >= PROVENANCE_VERSION;
+    let is_abridged = may_abridge && plain.is_none() && cx.replica.is_cluttered(key);
+    let rows = if plain.is_some() {
+        Vec::new()
+    } else if is_abridged {
+        cx.stats.add("reads_abridged_total", 1);
+        Vec::from_iter(abridged::read(cx, running, scope)?)
+    } else if may_abridge {
+        // This returns all rows, and notes whether the key has become cluttered.
+        cx.replica.read_live(cx.overlay, key, scope, (omit, wall_ms))?
+    } else {
+        cx.replica.read(cx.overlay, key, scope)?
+    };
     let digest = match &plain {
         Some(rows) => Some(rows.digest()),
         None if alone => None,
+        None if is_abridged => Some(carriers::abridged::encode(omit == Omit::Expired, wall_ms)),
         None => cx.replica.held_digest(cx.overlay, key, scope),
     };
     let version = cx.replica.rows_version(cx.overlay, partition)?;
     let state = cx.replica.state(cx.overlay, partition)?;
     let (resets, seen) = (state.forgotten, (!alone && plain.is_none()).then(|| state.seen.clone()));
     let held = ReplicaRows::new(rows, Default::default());
-    Ok(LocalRead { held, plain, digest, seen, version, resets })
+    Ok(LocalRead { held, plain, digest, seen, version, resets, is_abridged })
 }
 
 /// Returns true if the key has several owners and a reply from any one of them satisfies `quorum`. Always false for

@@ -5,8 +5,9 @@
 //! the client, or hands the request to the write phase.
 //!
 //! `ranges` runs several read phases for a part of an ordered collection, and `count` answers from a cached count.
-//! `emptying` finds out whether a removal leaves its key empty.
+//! `emptying` finds out whether a removal leaves its key empty, and `abridged` reads a key without its garbage.
 
+mod abridged;
 mod count;
 mod decision;
 mod emptying;

@@ -85,6 +85,8 @@ pub struct LocalRead {
     /// How often the local copy of the partition had been discarded at the time of the read. If the count changes, the
     /// read must restart.
     pub resets: u64,
+    /// True if the rows may lack garbage. `digest` then asks the other owners to leave theirs out too.
+    pub is_abridged: bool,
 }
 
 /// The state of the second, full read of the owners that first replied only with a matching digest.

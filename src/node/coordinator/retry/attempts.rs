@@ -23,7 +23,8 @@ use crate::ring::record::PROVENANCE_VERSION;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Role};
 
-/// Every read of a key examines all its markers. A node does not repeat a write to a key that has this many.
+/// Every read of a key examines the markers whose operations may still be attempted. A node does not repeat a write to a key
+/// that has this many.
 const MARKERS_MAX: usize = 1_024;
 /// A client's retry gets no marker if the key has this many. Most writes with a client's ID are first attempts.
 const CLIENT_MARKERS_MAX: usize = 256;
@@ -125,7 +126,7 @@ impl Coordinator {
         };
         // An existing marker would supersede this attempt, so it is replaced in any case.
         if object.winner(operation).is_none() {
-            let count = object.markers().count();
+            let count = object.markers().filter(|(_, marker)| marker.at_ms >= Some(cx.now.wall_ms)).count();
             if is_clients && (request.alike && is_alone || count >= CLIENT_MARKERS_MAX) {
                 return Ok(None);
             } else if count >= MARKERS_MAX {

@@ -23,6 +23,7 @@ use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::node::coordinator::{Coordinator, Origin, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::RequestTicket;
+use crate::node::replica::garbage::Omit;
 use crate::node::script_cache::{SCRIPT_BYTES_MAX, ScriptCache};
 use crate::storage::StoreError;
 use crate::wire::bundle::{Decline, Turn};
@@ -770,7 +771,7 @@ fn expires_within(
     {
         return Ok(None);
     }
-    let object = Object::new(cx.replica.read(cx.overlay, key, &Scope::Glance)?);
+    let object = Object::new(cx.replica.read_live(cx.overlay, key, &Scope::Glance, (Omit::Expired, cx.now.wall_ms))?);
     let is_live_in = |ms: u64| object.is_visible(cx.now.wall_ms + ms);
     if is_live_in(margin_us / 1_000) || !is_live_in(0) {
         return Ok(None);

@@ -28,6 +28,7 @@ use crate::node::coordinator::unit::trial::Done;
 use crate::node::coordinator::{Coordinator, ROUNDS_MAX, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
+use crate::node::replica::garbage::Omit;
 use crate::node::replica::misplaced::EntryHeld;
 use crate::node::types::check_sizes;
 use crate::node::types::facts::{Facts, Found};
@@ -437,7 +438,7 @@ impl Coordinator {
         }
         // The first rows usually suffice. If they have all expired, read the rest.
         for scope in [Scope::Glance, Scope::Everything] {
-            let rows = cx.replica.read(cx.overlay, &request.key, &scope)?;
+            let rows = cx.replica.read_live(cx.overlay, &request.key, &scope, (Omit::Expired, wall_ms))?;
             let mut object = Object::new(rows);
             object.end_by(as_of);
             let entry = object.last_visible(wall_ms);

@@ -78,6 +78,10 @@ impl ListWalk {
         self.aligned = align(&self.stretch, replies, hinted);
     }
 
+    pub fn expired(&self) -> &[Generation] {
+        &self.stretch.expired
+    }
+
     pub fn unlisted(&self) -> u64 {
         self.aligned.as_ref().map_or(0, |aligned| aligned.unlisted)
     }

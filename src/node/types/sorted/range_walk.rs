@@ -24,6 +24,7 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::RequestError;
 use crate::data::path::{Component, PLACES, Path};
+use crate::data::row::Generation;
 use crate::data::sorted::{self, Position, Range, Selection, SortedOp};
 use crate::data::types::Type;
 use crate::node::types::walk::{Narrowed, Progress};
@@ -216,6 +217,10 @@ impl RangeWalk {
     /// Returns true if the next read only counts members, so the walk has not selected any yet.
     pub fn is_counting(&self) -> bool {
         self.step == WalkStage::Count
+    }
+
+    pub fn expired(&self) -> &[Generation] {
+        &self.window.expired
     }
 
     /// Returns the rows to read next.
