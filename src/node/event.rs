@@ -50,6 +50,8 @@ pub(crate) enum News {
     LinkUp(NodeId),
     /// The connection to this peer broke, so the requests in flight to it will not be answered.
     LinkDown(NodeId),
+    /// The peer's machine has reported that no process listens on the peer's port.
+    PortClosed(NodeId),
     /// The handshake of a new connection to this peer has measured a round trip of this many microseconds.
     RoundTrip(NodeId, u64),
 }

@@ -270,6 +270,8 @@ injected_bugs! {
     RollbacksKeepDots = 132, "rollbacks_keep_dots": "a bundle that is rolled back leaves no dot";
     OwnersNotProbed = 133, "owners_not_probed": "a bundle goes only to an owner that was just heard";
     LocalQuorumsLeaveZone = 239, "local_quorums_leave_zone": "a request at local-quorum has its first owner in its client's zone";
+    ExpiredLeasesWrite = 157, "expired_leases_write": "a request creates no write and takes no timestamp after its lease";
+    SendersTakeOverAlone = 158, "senders_take_over_alone": "the next owner takes over only if the first answers no relay either";
     StampsIgnored = 134, "stamps_ignored": "transactions get all their keys in the order of their final stamps";
     SilenceLapses = 310, "silence_lapses": "only an answer makes an unresponsive peer responsive again";
     TurnsUnordered = 210, "turns_unordered": "a unit waits for its declared keys in one fixed order";

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 use super::flush::FlushNews;
+use super::forwarding::Forwarding;
 use super::message::{Body, Ticket};
 use super::sequence;
 use super::serial::SerialBody;
@@ -85,6 +86,8 @@ pub(crate) enum LevelBody {
         reply: ProbeReply,
         known: Vec<OpId>,
     },
+    /// Needs cluster version 9.
+    Forwarding(Forwarding),
 }
 
 /// A write that must not run on a confirmed copy if another owner has applied it.

@@ -17,6 +17,7 @@ pub mod counters;
 pub mod fault;
 #[doc(hidden)]
 pub(crate) mod flush;
+pub(crate) mod forwarding;
 pub mod frame;
 pub(crate) mod increments;
 pub(crate) mod interest;

@@ -3,9 +3,10 @@
 use serde::Serialize;
 
 use super::control::{HandoverBody, HandoverMessage};
+use super::forwarding::{Forwarding, ForwardingBody};
 use super::increments::Increments;
 use super::levels::{LevelBody, LevelMessage, ProbeReply};
-use super::message::{Body, PeerMessage, Refusal};
+use super::message::{Body, PeerMessage, Refusal, Ticket};
 use super::serial::SerialBody;
 use super::snapshot::SnapshotBody;
 use crate::data::id::Partition;
@@ -99,6 +100,15 @@ impl Message {
         match (self.body(), self.level()) {
             (Some(Body::Forward { request, .. }), _) => Some(request),
             (_, Some(LevelBody::Forward { request, .. } | LevelBody::VouchedForward { request, .. })) => Some(request),
+            _ => None,
+        }
+    }
+
+    /// Returns the ticket of the request in [`Message::forwarded`].
+    pub fn forward_ticket(&self) -> Option<Ticket> {
+        match (self.body(), self.level()) {
+            (Some(Body::Forward { ticket, .. }), _)
+            | (_, Some(LevelBody::Forward { ticket, .. } | LevelBody::VouchedForward { ticket, .. })) => Some(*ticket),
             _ => None,
         }
     }
@@ -200,7 +210,10 @@ impl Message {
             return message.too_large(bytes_max).map(|error| **message = error).is_some();
         }
         let response = match self.bodies_mut().1 {
-            Some(LevelBody::ForwardReply { response, .. }) => &mut **response,
+            Some(
+                LevelBody::ForwardReply { response, .. }
+                | LevelBody::Forwarding(Forwarding { body: ForwardingBody::Reply { response, .. }, .. }),
+            ) => &mut **response,
             Some(LevelBody::Serial(SerialBody::Answer { answer, .. })) => &mut answer.response,
             _ => return false,
         };

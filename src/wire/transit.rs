@@ -21,7 +21,7 @@ const SEQUENCE_BITS: u32 = 20;
 
 /// The allowed drift between a client's and a node's monotonic clocks, as a divisor of elapsed time (200 ppm). Drift up
 /// to this rate is not counted as transit delay.
-const DRIFT_DIVISOR: u64 = 5_000;
+pub(crate) const DRIFT_DIVISOR: u64 = 5_000;
 
 /// Builds the ticket (the ID that matches a reply to its request) for a connection's request number `sequence`. The
 /// ticket embeds `sent_ms`, the send time counted from just before the client dialled. If the connection is too old for

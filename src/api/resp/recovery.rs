@@ -50,6 +50,10 @@ impl OpenPop {
         Ok(Self { sender, request: Request { remember: true, ..request }, source, _permit: permit })
     }
 
+    pub fn key(&self) -> &Key {
+        &self.request.key
+    }
+
     /// Returns the request to send first.
     pub fn first_attempt(&self) -> Request {
         self.request.clone()

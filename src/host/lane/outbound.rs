@@ -230,6 +230,11 @@ fn encoded_size(message: &Message) -> usize {
     match message.level() {
         Some(LevelBody::Writes(batch)) => return batch.writes.iter().map(|write| 64 + write.delta.bytes()).sum(),
         Some(LevelBody::Acknowledged(_)) => return 64,
+        Some(LevelBody::Forwarding(passed)) => {
+            let reply = passed.response().and_then(|response| response.result.as_ref().ok());
+            let request_bytes = passed.request().map_or(0, |it| it.key.bytes.len() + it.op.payload_bytes());
+            return 256 + request_bytes + reply.map_or(0, reply_bytes);
+        }
         _ => {}
     }
     let reply_size = || 1024 + reply_payload_bytes(message).unwrap_or(0);

@@ -1,62 +1,34 @@
 //! Admits a request: decodes and validates it, drops duplicates, and starts it here or forwards it.
 
-use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::confirm::bounds::Bounded;
 use super::confirm::confirmation::Confirmation;
 use super::confirm::light_read::AfterRound;
+use super::forwarding::has_leases;
+use super::forwarding::lease::{Lease, is_leased, is_void};
 use super::lower_level::LowerLevel;
 use super::node_set::NodeSet;
 use super::read::level::Breadth;
 use super::request::{CounterReset, InFlightRequest, Paging, Probe, Provisional, Stage, Timestamping};
 use super::retry::attempts::Earlier;
 use super::unit::lock::UnitRole;
-use super::{Coordinator, Origin, RequestContext, expiry, not_in_layout};
+use super::{Coordinator, Origin, RequestContext, expiry, not_in_layout, push_answer};
 use crate::data::consistency::{Level, Receipt};
 use crate::data::context::Context;
-use crate::data::id::{NodeId, OpId, Partition};
-use crate::data::op::{Request, RequestError};
+use crate::data::id::Partition;
+use crate::data::op::{Request, RequestError, Response};
 use crate::node::io::ShardOptions;
 use crate::node::types::needs::{Handling, Needs};
 use crate::storage::StoreError;
 use crate::wire::carriers::op::Decoded;
 use crate::wire::levels::Bounds;
-use crate::wire::message::Ticket;
 use crate::wire::unit::Action;
-
-/// The number of recently received forwarded writes that each shard's coordinator remembers, to drop duplicates.
-const FORWARDS_REMEMBERED: usize = 8192;
 
 /// A request whose operation ID is older than this is treated as a retry, even if it is marked as never sent before: it
 /// may have waited in a queue or on a stalled node while another coordinator ran it. The value is shorter than any
-/// retry interval. Half of the request's timeout is used if that is less.
+/// retry interval. Half of the request's timeout is used if that is less. An exclusive lease replaces this limit.
 const FRESH_MAX_MS: u64 = 200;
-
-/// A bounded set of the writes that were recently forwarded to this node. A link should deliver each message once; this
-/// set makes sure that a duplicate does not run an answered request again.
-#[derive(Default)]
-pub(super) struct ForwardDedup {
-    known: BTreeSet<(NodeId, Ticket, OpId)>,
-    order: VecDeque<(NodeId, Ticket, OpId)>,
-}
-
-impl ForwardDedup {
-    /// Records a forwarded write. Returns false if it is a duplicate.
-    fn first(&mut self, from: NodeId, ticket: Ticket, op_id: OpId) -> bool {
-        let one = (from, ticket, op_id);
-        if !self.known.insert(one) {
-            return false;
-        }
-        self.order.push_back(one);
-        if self.order.len() > FORWARDS_REMEMBERED
-            && let Some(oldest) = self.order.pop_front()
-        {
-            self.known.remove(&oldest);
-        }
-        true
-    }
-}
 
 /// What arrives with a request.
 pub(crate) enum Attachment {
@@ -94,6 +66,8 @@ impl InFlightRequest {
             // Garbage collection assumes that no request lives longer than `settle_us`.
             deadline_us: started_us.saturating_add(request.timeout_us.min(cx.options.settle_us)),
             abandoned_us: u64::MAX,
+            lease: Lease::NONE,
+            attempt: Default::default(),
             wake_us: 0,
             asked_us: cx.now.mono_us,
             receipt: Receipt { coordinator: Some(cx.options.me), layout: cx.view.layout.version, ..Receipt::default() },
@@ -138,23 +112,35 @@ impl Coordinator {
         attachment: Attachment,
         undecided: Option<u64>,
     ) -> Result<(), StoreError> {
-        if let (Origin::Peer { node, ticket }, Some(op_id)) = (origin, request.op_id)
-            && !matches!(attachment, Attachment::AfterRound(_))
-            && !self.forwards.first(node, ticket, op_id)
-        {
-            return Ok(());
+        let partition = cx.view.partition_of(&request.key.bytes);
+        if let Origin::Peer { node, ticket } = origin {
+            if is_void(ticket) {
+                let refusal = Response { result: Err(RequestError::lease_ended()), receipt: Receipt::default() };
+                push_answer(cx.out, origin, partition, refusal);
+                return Ok(());
+            }
+            let runs_once =
+                (request.op_id.is_some() || is_leased(ticket)) && !matches!(attachment, Attachment::AfterRound(_));
+            if runs_once && !self.forwards.first((node, ticket, request.op_id), cx.now.mono_us) {
+                return Ok(());
+            }
         }
         cx.replica.began_ms.get_or_insert(cx.now.wall_ms);
-        let partition = cx.view.partition_of(&request.key.bytes);
         let started_us =
             if let Attachment::AfterRound(after) = &attachment { after.started_us } else { cx.now.mono_us };
-        let remaining_us = match origin {
-            Origin::Peer { ticket, .. } => expiry::remaining_us(ticket, cx.now.wall_ms),
-            _ => None,
-        };
         let ((mut decoded, action), invalid) = match Decoded::open(&request.op) {
             Ok(opened) => (opened, None),
             Err(error) => (Default::default(), Some(error)),
+        };
+        let lease = self.extensions.lease_of(origin, cx.now.mono_us);
+        let remaining_us = match origin {
+            Origin::Peer { node, ticket } => expiry::remaining_us(ticket, cx.now.wall_ms).or_else(|| {
+                // The request should leave its sender time for another owner, unless it can go to no other.
+                let may_leave = has_leases(cx) && action.as_deref().and_then(Action::lock_id).is_none();
+                let leased_us = if is_leased(ticket) { lease.ends_us.saturating_sub(cx.now.mono_us) } else { 0 };
+                may_leave.then(|| self.attempt_us(node, request.timeout_us).max(leased_us))
+            }),
+            _ => None,
         };
         let needs = decoded.operation(&request.op).needs();
         let is_plain = matches!(attachment, Attachment::None) && action.is_none() && undecided.is_none();
@@ -181,17 +167,19 @@ impl Coordinator {
         // overloaded node would search for earlier attempts of every queued request, and fall further behind.
         let fresh_ms = FRESH_MAX_MS.min(request.timeout_us / 2_000);
         request.fresh &= matches!(origin, Origin::Door { sole: true, .. })
+            || lease.is_exclusive
             || request.op_id.is_none_or(|op_id| op_id.wall_ms().abs_diff(cx.now.wall_ms) <= fresh_ms);
         let abandoned_us = remaining_us.map_or(u64::MAX, |remaining_us| cx.now.mono_us + remaining_us);
         if is_plain && earlier == Earlier::None && invalid.is_none() && needs.replaces() && !needs.has_pre_read() {
-            let Some(write) = self.write_lightly(cx, (origin, partition), (request, needs), abandoned_us)? else {
+            let Some(write) = self.write_lightly(cx, (origin, partition), (request, needs), (abandoned_us, lease))?
+            else {
                 return Ok(());
             };
             request = write;
         }
         let bounded = bounds.map(|bounds| Bounded::new(bounds, undecided));
         let mut running = InFlightRequest::new(cx, (origin, partition, started_us), request, (decoded, action), needs);
-        running.abandoned_us = abandoned_us;
+        (running.abandoned_us, running.lease) = (abandoned_us, lease);
         (running.earlier, running.confirmation) = (earlier, confirmation);
         (running.bounded, running.undecided) = (bounded, undecided);
         if let Some(error) = invalid {
@@ -215,7 +203,7 @@ impl Coordinator {
         {
             return self.finish(cx, running, Err(error));
         }
-        if running.is_forwarded() && running.has_expired(cx) {
+        if running.is_forwarded() && running.has_expired(cx) || lease.has_ended(cx) {
             return self.reject_expired(cx, running);
         }
         if !running.is_forwarded()
@@ -253,7 +241,9 @@ impl Coordinator {
         cx: &mut RequestContext,
         running: Box<InFlightRequest>,
     ) -> Result<(), StoreError> {
-        let error = if running.is_forwarded() {
+        let error = if running.lease.has_ended(cx) {
+            RequestError::lease_ended()
+        } else if running.is_forwarded() {
             // If the two clocks disagree, the forwarding node is still waiting. This error makes it try elsewhere.
             RequestError::Overloaded("the forwarded request expired before it could run".into())
         } else {

@@ -114,7 +114,7 @@ pub(super) fn refused_among(short: RequestError, refused: RequestError) -> Reque
 }
 
 /// Returns the error for a write that is not repeated, because an earlier attempt may have run and cannot be undone.
-pub(super) fn attempt_unknown() -> RequestError {
+pub(crate) fn attempt_unknown() -> RequestError {
     let missing = vec!["the outcome of an earlier attempt at an owner that does not answer".into()];
     RequestError::Timeout { needed: 0, got: 0, missing, mutation: true }
 }

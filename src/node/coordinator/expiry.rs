@@ -1,4 +1,4 @@
-//! The expiry time of a forwarded request.
+//! The expiry time of a forwarded request below cluster version 9. Later versions use the leases of `forwarding`.
 //!
 //! A request carries only a relative timeout, so the receiver cannot see how long the request waited in a link or a
 //! queue. The forwarding node therefore puts an absolute time into the request's ticket: the wall-clock time at which
@@ -12,11 +12,29 @@
 //! Receivers only echo tickets, so a node that does not know this layout still serves the request. Other tickets leave
 //! bit 63 clear.
 
+use super::request::{InFlightRequest, Stage};
 use crate::wire::message::Ticket;
+
+/// The minimum time to wait for an owner's reply before the request goes to the next owner.
+pub(super) const RETRY_US: u64 = 300_000;
 
 const HAS_EXPIRY: Ticket = 1 << 63;
 const TIME_SHIFT: u32 = 32;
 const TIME_MASK: u64 = (1 << 31) - 1;
+
+/// Returns how long the sender waits for one attempt of a request that has `left_us` until its deadline.
+pub(super) fn wait_us(running: &InFlightRequest, left_us: u64) -> u64 {
+    // The command of a transaction or script goes to no other node, so its attempt may take all the time.
+    let attempts = if running.lock_id().is_some() { 1 } else { 3 };
+    // A removal is correct at any coordinator, so even a short timeout leaves it time for another one.
+    let share = if attempts > 1 && running.needs.is_plain_removal() { 2 } else { 1 };
+    let mut wait_us = RETRY_US.max(left_us / attempts);
+    // The owner has just reported that the write is queued there, and another owner would run it out of sequence.
+    if running.needs.is_conditional() && matches!(running.stage, Stage::Forwarded { .. }) {
+        wait_us *= 2;
+    }
+    wait_us.min(left_us / share)
+}
 
 /// Returns the ticket (request ID) for a forwarded request. It carries the low bits of `sequence`, and `expires_ms`:
 /// the wall-clock time at which the forwarding node stops waiting.

@@ -3,6 +3,7 @@
 use super::admit::check_op_id;
 use super::confirm::bounds::holders;
 use super::errors::{in_doubt, removals_lost};
+use super::forwarding::has_leases;
 use super::node_set::NodeSet;
 use super::request::{InFlightRequest, Stage};
 use super::retry::attempts::Earlier;
@@ -20,8 +21,6 @@ use crate::storage::StoreError;
 use crate::wire::levels::LevelBody;
 use crate::wire::message::{Body, Ticket};
 
-/// The minimum time to wait for an owner's reply before the request goes to the next owner.
-const RETRY_US: u64 = 300_000;
 /// A request that relies on the first owner skips an owner that is up only after the owner has been unresponsive for
 /// this long. Other requests skip it sooner, but two owners could grant the same lock or hand out the same member.
 pub(super) const UNRESPONSIVE_US: u64 = 500_000;
@@ -80,22 +79,31 @@ impl Coordinator {
         to: NodeId,
         tried: NodeSet,
     ) -> Result<(), StoreError> {
-        let mut request = running.request.clone();
-        if running.earlier == Earlier::Unanswered && cx.view.version() >= PROVENANCE_VERSION {
-            request.repeat_after_unknown();
-        }
-        request.timeout_us = running.deadline_us.saturating_sub(cx.now.mono_us);
-        // The command of a transaction or script goes to no other node, so its attempt may take all the time.
-        let attempts = if running.lock_id().is_some() { 1 } else { 3 };
-        // A removal is correct at any coordinator, so even a short timeout leaves it time for another one.
-        let share = if attempts > 1 && running.needs.is_plain_removal() { 2 } else { 1 };
-        let mut wait_us = RETRY_US.max(request.timeout_us / attempts);
-        // The owner has just reported that the write is queued there, and another owner would run it out of sequence.
-        if running.needs.is_conditional() && matches!(running.stage, Stage::Forwarded { .. }) {
-            wait_us *= 2;
-        }
-        let wait_us = wait_us.min(request.timeout_us / share);
-        let ticket = expiry::ticket(self.ticket(), cx.now.wall_ms + wait_us / 1_000);
+        let ticket = if has_leases(cx) {
+            self.begin_attempt(cx, &mut running, to)?
+        } else {
+            let wait_us = expiry::wait_us(&running, running.deadline_us.saturating_sub(cx.now.mono_us));
+            let ticket = expiry::ticket(self.ticket(), cx.now.wall_ms + wait_us / 1_000);
+            self.send_forward(cx, &running, to, ticket)?;
+            cx.stats.add("forwards_total", 1);
+            running.wake_us = cx.now.mono_us + wait_us;
+            ticket
+        };
+        running.asked_us = cx.now.mono_us;
+        running.wake_us = running.wake_us.min(running.deadline_us);
+        running.stage = Stage::Forwarded { to, tried };
+        self.park(ticket, running);
+        Ok(())
+    }
+
+    pub(super) fn send_forward(
+        &self,
+        cx: &mut RequestContext,
+        running: &InFlightRequest,
+        to: NodeId,
+        ticket: Ticket,
+    ) -> Result<(), StoreError> {
+        let request = running.for_owner(cx);
         if let Some(bounded) = &running.bounded {
             let body = LevelBody::Forward { ticket, request: Box::new(request), bounds: bounded.bounds.clone() };
             cx.out.send_level(to, running.partition, body);
@@ -105,12 +113,28 @@ impl Coordinator {
         } else {
             self.send(cx, to, running.partition, Body::Forward { ticket, request });
         }
-        cx.stats.add("forwards_total", 1);
-        running.asked_us = cx.now.mono_us;
-        running.wake_us = cx.now.mono_us + wait_us;
-        running.stage = Stage::Forwarded { to, tried };
-        self.park(ticket, running);
         Ok(())
+    }
+
+    /// Records that `owner` may have run the request.
+    pub(super) fn note_unanswered(&mut self, cx: &RequestContext, running: &mut InFlightRequest, owner: NodeId) {
+        (running.unanswered_forward, running.earlier) = (Some(owner), Earlier::Unanswered);
+        running.request.fresh = false;
+        self.unanswered.record(owner, running, cx.now.mono_us);
+        if !running.needs.may_run_twice() {
+            running.forgo_lower_level();
+        }
+    }
+
+    /// Returns true if the request has time for an unanswered attempt at a node like `owner`, and for one more.
+    fn has_time_for_two(&self, cx: &RequestContext, running: &InFlightRequest, owner: NodeId) -> bool {
+        running.remaining_us(cx) >= 2 * if has_leases(cx) { self.peers.patience_us(owner) } else { expiry::RETRY_US }
+    }
+
+    /// Removes and returns the request that awaits `owner` under this ticket.
+    pub(super) fn unpark_forwarded(&mut self, owner: NodeId, ticket: Ticket) -> Option<Box<InFlightRequest>> {
+        let awaits = matches!(self.running.get(&ticket)?.stage, Stage::Forwarded { to, .. } if to == owner);
+        if awaits { self.unpark(ticket) } else { None }
     }
 
     /// Continues a forwarded request after the owner did not reply (`silent` is true) or refused: tries the next owner,
@@ -129,21 +153,17 @@ impl Coordinator {
         }
         tried.insert(to);
         if silent {
-            (running.unanswered_forward, running.earlier) = (Some(to), Earlier::Unanswered);
-            self.unanswered.record(to, &running, cx.now.mono_us);
-            if !running.needs.may_run_twice() {
-                running.forgo_lower_level();
-            }
+            self.note_unanswered(cx, &mut running, to);
         }
-        // A silent owner may have applied the request. One that has refused it has not.
-        running.request.fresh &= !silent && running.is_waited_for(cx);
+        running.request.fresh &= running.is_waited_for(cx);
         // The command of a transaction or script is sent once, and only to the node that granted its lock.
         if running.lock_id().is_some() {
-            let (node, mutation) = (cx.view.name_of(to).to_string(), !running.needs.is_read());
+            let (node, mutation) = (cx.view.name_of(to).to_string(), silent && !running.needs.is_read());
             return self.finish(cx, running, Err(RequestError::Disconnected { node, mutation }));
         }
         // Another unanswered attempt would use up the time that this node needs to coordinate the request itself.
-        if silent && running.remaining_us(cx) < 2 * RETRY_US && !is_outsider(cx, running.partition) {
+        let is_hurried = silent && !running.attempt.is_bound() && !self.has_time_for_two(cx, &running, to);
+        if is_hurried && !is_outsider(cx, running.partition) {
             return self.begin(cx, running);
         }
         match self.route(cx, &running, &tried)? {
@@ -155,8 +175,7 @@ impl Coordinator {
     /// Returns the first untried owner that is reachable, for a request that needs one coordinator per key.
     fn first_owner(&self, cx: &RequestContext, running: &InFlightRequest, tried: &NodeSet) -> Option<NodeId> {
         let me = cx.options.me;
-        let is_unresponsive = |node| self.peers.is_silent_for(node, cx.now.mono_us, UNRESPONSIVE_US);
-        let responds = |node| cx.view.is_up(node) && !is_unresponsive(node);
+        let responds = |node| !self.is_replaced(cx, node);
         running.owners_in_order(cx).into_iter().find(|node| *node == me || !tried.contains(*node) && responds(*node))
     }
 
@@ -167,10 +186,13 @@ impl Coordinator {
         let me = cx.options.me;
         let responds = |node| cx.view.is_up(node) && !self.peers.is_unresponsive(node);
         let owners = cx.view.owners(running.partition).filter(|node| !tried.contains(*node) && responds(*node));
-        owners.min_by_key(|node| (cx.view.zone_of(*node) != cx.view.zone_of(me), mix64(me.0 ^ node.0)))
+        let is_slow = |node| self.peers.is_slow(node, owners.clone());
+        owners
+            .clone()
+            .min_by_key(|node| (is_slow(*node), cx.view.zone_of(*node) != cx.view.zone_of(me), mix64(me.0 ^ node.0)))
     }
 
-    /// Returns the first untried owner that is up, preferring a responsive one. A `LocalQuorum` request, and one with
+    /// Returns the first untried owner that is up, preferring a responsive and fast one. A `LocalQuorum` request, and one with
     /// a session token or a maximum age, prefers an owner in this zone.
     fn any_owner(&self, cx: &mut RequestContext, running: &InFlightRequest, tried: &NodeSet) -> Option<NodeId> {
         let owners = cx.view.owners(running.partition);
@@ -185,6 +207,13 @@ impl Coordinator {
             if let Some(near) = up.clone().find(|node| is_near(node) && answers(node)) {
                 return Some(near);
             }
+        }
+        // An addition may concern a key with a TTL, and a write below quorum must meet its client's earlier ones.
+        let is_addition = needs.is_relocatable() && !needs.replaces();
+        if up.clone().next().is_some_and(|first| self.peers.is_slow(first, up.clone()))
+            && (needs.is_read() || !is_addition && running.writes_to_majority(cx))
+        {
+            return up.clone().find(|node| self.hears(cx, *node) && !self.peers.is_slow(*node, up.clone()));
         }
         let first = up.next()?;
         if !self.peers.is_unresponsive(first) {
@@ -205,12 +234,15 @@ impl Coordinator {
         response: Response,
         proof: Option<Box<Proof>>,
     ) -> Result<(), StoreError> {
-        let stage = self.running.get(&ticket).map(|running| &running.stage);
-        let answers = matches!(stage, Some(Stage::Forwarded { to, .. }) if *to == from);
-        if !answers {
-            return Ok(());
-        }
-        let running = self.unpark(ticket).expect("looked up just above");
+        // Only the two owners of a hedged read know its ticket, and either may answer it.
+        let is_hedged = response.result.is_ok()
+            && self
+                .running
+                .get(&ticket)
+                .is_some_and(|running| running.attempt.is_hedged() && matches!(running.stage, Stage::Forwarded { .. }));
+        let running = if is_hedged { self.unpark(ticket) } else { self.unpark_forwarded(from, ticket) };
+        let Some(running) = running else { return Ok(()) };
+        let Some(running) = self.end_attempt(cx, (from, ticket), running, &response)? else { return Ok(()) };
         if let (Some(_), Ok(reply)) = (&running.unit.action, &response.result) {
             self.note_unit_reply(cx, from, &running, reply);
         }
@@ -237,7 +269,7 @@ impl Coordinator {
         let again = again
             || response.result.as_ref().is_err_and(may_do_better)
                 && running.request.op_id.is_some()
-                && running.remaining_us(cx) >= 2 * RETRY_US;
+                && self.has_time_for_two(cx, &running, from);
         // The last node of the circle gives a better reason than this node could.
         let again = again && (!is_outsider(cx, running.partition) || has_untried_node(cx, &running));
         if again && running.lock_id().is_none() && cx.now.mono_us < running.deadline_us {
@@ -260,6 +292,18 @@ impl Coordinator {
             None => push_answer(cx.out, running.origin, running.partition, response),
         }
         Ok(())
+    }
+}
+
+impl InFlightRequest {
+    /// Returns the request in the form in which it is forwarded now.
+    pub(super) fn for_owner(&self, cx: &RequestContext) -> Request {
+        let mut request = self.request.clone();
+        if self.earlier == Earlier::Unanswered && cx.view.version() >= PROVENANCE_VERSION {
+            request.repeat_after_unknown();
+        }
+        request.timeout_us = self.deadline_us.saturating_sub(cx.now.mono_us);
+        request
     }
 }
 
@@ -294,7 +338,7 @@ fn removes_what_one_owner_has(running: &InFlightRequest) -> bool {
 
 /// Returns true for a plain read at `one`. The writes of its client stay with the first owner, so that each of them finds
 /// the effects of the earlier ones.
-fn reads_one_replica(running: &InFlightRequest) -> bool {
+pub(super) fn reads_one_replica(running: &InFlightRequest) -> bool {
     running.needs.is_read()
         && running.request.consistency.read == Level::Count(1)
         && running.bounded.is_none()

@@ -15,8 +15,8 @@
 //! `docs/design/write-path.md` and `docs/design/read-path.md` describe both paths with examples.
 //!
 //! The files in this folder take a request from `admit` to its reply. The subfolders hold its phases (`read`, `write`), the
-//! checks that can replace a read of other replicas (`confirm`), the handling of retries (`retry`) and the locks of
-//! transactions and scripts (`unit`).
+//! checks that can replace a read of other replicas (`confirm`), the handling of retries (`retry`), the locks of
+//! transactions and scripts (`unit`), and the leases and relays of forwarded requests (`forwarding`).
 //!
 //! The coordinator names no data type. It decodes the operation once, at admission, and leaves every decision that
 //! depends on the type to `node::types`.
@@ -30,6 +30,7 @@ mod decision;
 mod errors;
 mod expiry;
 mod forward;
+mod forwarding;
 mod level_counts;
 mod lower_level;
 mod node_set;
@@ -65,10 +66,9 @@ use crate::node::replica::{Overlay, Replica};
 use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, PeerMessage, Ticket};
-use admit::ForwardDedup;
 pub(crate) use admit::{Attachment, check_op_id};
 use errors::in_doubt;
-pub(crate) use errors::{not_in_layout, rejected_elsewhere, removals_lost};
+pub(crate) use errors::{attempt_unknown, not_in_layout, rejected_elsewhere, removals_lost};
 use level_counts::LevelCounts;
 use request::{InFlightRequest, Stage};
 pub(crate) use unit::lock::{LOCK_TIMEOUT_US, waited_too_long};
@@ -94,7 +94,7 @@ pub mod leaning {
 /// The maximum number of times that one write is replicated again, either with a later timestamp or to correct which
 /// expiry of its key applies to it.
 const ROUNDS_MAX: u8 = 5;
-/// How long after a request's arrival its sender is certain to be waiting still, without a retry elsewhere. A quarter
+/// How long after a request's arrival a client that grants no lease is certain not to have retried elsewhere. A quarter
 /// of the request's timeout is used if that is less. A first attempt may already be `admit::FRESH_MAX_MS` old on
 /// arrival; that age plus this time stays within the shortest retry interval, unless the sender's clock is ahead.
 pub const AWAITED_US: u64 = 100_000;
@@ -171,7 +171,10 @@ pub struct Coordinator {
     awaiting_decisions: Vec<Ticket>,
     pub(super) peers: Health,
     next: Ticket,
-    forwards: ForwardDedup,
+    forwards: forwarding::copies::ForwardDedup,
+    clocks: forwarding::clocks::PeerClocks,
+    contacts: forwarding::reach::Contacts,
+    extensions: forwarding::lease::Extensions,
     rivals: retry::irreversible::Rivals,
     unanswered: retry::unanswered_increments::UnansweredIncrements,
     /// Since when removals have left notes on account of each peer that has not been heard since.
@@ -207,7 +210,10 @@ impl Coordinator {
             awaiting_decisions: Vec::new(),
             peers: Health::default(),
             next: first,
-            forwards: ForwardDedup::default(),
+            forwards: Default::default(),
+            clocks: Default::default(),
+            contacts: Default::default(),
+            extensions: Default::default(),
             rivals: Default::default(),
             unanswered: Default::default(),
             unheard_since_us: BTreeMap::new(),
@@ -244,7 +250,12 @@ impl Coordinator {
 
     pub fn poll_timeout(&self) -> Option<u64> {
         let units = self.units.poll_timeout();
-        self.first_wake_us().into_iter().chain(units).chain(self.unanswered.due_us()).min()
+        self.first_wake_us()
+            .into_iter()
+            .chain(units)
+            .chain(self.unanswered.due_us())
+            .chain(self.contacts.due_us())
+            .min()
     }
 
     fn first_wake_us(&self) -> Option<u64> {
@@ -324,8 +335,9 @@ impl Coordinator {
     }
 
     fn unpark(&mut self, ticket: Ticket) -> Option<Box<InFlightRequest>> {
-        let Some(running) = self.running.remove(&ticket) else { return self.ack_queue.take(ticket) };
-        self.wakes.remove(&(running.wake_us, ticket));
+        let own = self.running.remove(&ticket).inspect(|running| _ = self.wakes.remove(&(running.wake_us, ticket)));
+        let mut running = own.or_else(|| self.ack_queue.take(ticket))?;
+        self.extensions.apply(&mut running);
         Some(running)
     }
 
@@ -357,6 +369,9 @@ impl Coordinator {
             return Ok(());
         }
         let response = Response { result, receipt: running.receipt };
+        if running.unit.action.is_some() && running.lease != forwarding::lease::Lease::NONE {
+            self.forwards.keep_reply(running.origin, &response);
+        }
         push_answer(cx.out, running.origin, running.partition, response);
         Ok(())
     }

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use super::confirm::bounds::Bounded;
 use super::confirm::confirmation::{Confirmation, Confirmed};
+use super::forwarding::attempt::Attempt;
+use super::forwarding::lease::Lease;
 use super::lower_level::LowerLevel;
 use super::node_set::{NodeMap, NodeSet};
 use super::quorum::Quorum;
@@ -48,6 +50,9 @@ pub struct InFlightRequest {
     /// The time at which the node that forwarded this request stops waiting for it; `u64::MAX` if there is no such
     /// time.
     pub abandoned_us: u64,
+    pub(super) lease: Lease,
+    /// The latest attempt to forward the request from this node.
+    pub(super) attempt: Attempt,
     pub wake_us: u64,
     /// The time at which the coordinator sent the messages whose replies it awaits.
     pub asked_us: u64,
@@ -202,7 +207,8 @@ impl InFlightRequest {
     pub fn is_waited_for(&self, cx: &RequestContext) -> bool {
         let waited_us = cx.now.mono_us.saturating_sub(self.started_us);
         let is_early = waited_us < self.request.timeout_us / 4 && waited_us < AWAITED_US;
-        (self.is_sole() || is_early) && !self.has_expired(cx) || cx.options.planted == InjectedBug::StampedAgainLate
+        (self.is_sole() || self.lease.is_exclusive && !self.cancelled || is_early) && !self.has_expired(cx)
+            || cx.options.planted == InjectedBug::StampedAgainLate
     }
 
     /// Returns true for a read whose client has disconnected. No further node is asked for such a read.
@@ -218,7 +224,7 @@ impl InFlightRequest {
     /// Returns true if the sender no longer waits for this request. An expired request must create no write and take no
     /// new timestamp: the client may already have written a newer value, which that write would replace.
     pub fn has_expired(&self, cx: &RequestContext) -> bool {
-        self.remaining_us(cx) == 0 && cx.options.planted != InjectedBug::ExpiredRequestsRun
+        self.remaining_us(cx) == 0 && cx.options.planted != InjectedBug::ExpiredRequestsRun || self.lease.has_ended(cx)
     }
 
     /// How long to wait for a slow node before a fallback node takes its place. The wait is normally at most a

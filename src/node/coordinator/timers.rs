@@ -17,6 +17,7 @@ const STALL_US: u64 = 100_000;
 
 impl Coordinator {
     pub(crate) fn handle_deadlines(&mut self, cx: &mut RequestContext) -> Result<(), StoreError> {
+        self.advance_searches(cx);
         self.wake_rounds(cx)?;
         self.promote_light_writes(cx, cx.now.mono_us);
         self.park_queued_writes(cx.now.mono_us);
@@ -60,7 +61,10 @@ impl Coordinator {
             self.wakes.remove(&(running.wake_us, *ticket));
             running.deadline_us += more_us;
             running.asked_us += more_us;
-            running.wake_us = running.wake_us.saturating_add(more_us);
+            // A lease needs its renewal now.
+            let has_lease = matches!(running.stage, Stage::Forwarded { .. }) && !running.attempt.is_timed();
+            running.attempt.postpone(more_us);
+            running.wake_us = if has_lease { now_us } else { running.wake_us.saturating_add(more_us) };
             self.wakes.insert((running.wake_us, *ticket));
         }
         true
@@ -110,7 +114,7 @@ impl Coordinator {
             }
             Stage::Forwarded { to, tried } => {
                 running.stage = Stage::Forwarded { to, tried };
-                self.forward_on(cx, running, true)
+                self.check_attempt(cx, ticket, running, to)
             }
             Stage::Reading(reads) if reads.reread.is_waiting() => {
                 self.restart(cx, running, Restart::DigestsInsufficient)
@@ -159,7 +163,7 @@ impl Coordinator {
 
     /// Fails a request whose deadline has passed. A read that only awaits the check for double-counted increments is
     /// answered instead.
-    fn time_out(
+    pub(super) fn time_out(
         &mut self,
         cx: &mut RequestContext,
         ticket: Ticket,
@@ -177,6 +181,7 @@ impl Coordinator {
                 self.leave_key_queue(ticket, &running);
                 (0, NodeMap::default(), false)
             }
+            Stage::Forwarded { .. } => (0, NodeMap::default(), mutation && running.attempt.may_have_run()),
             _ => (0, NodeMap::default(), mutation),
         };
         running.receipt.acks = acks.values().cloned().collect();
@@ -207,9 +212,10 @@ impl Coordinator {
             match std::mem::replace(&mut running.stage, Stage::Starting) {
                 Stage::Forwarded { to, tried } => {
                     running.stage = Stage::Forwarded { to, tried };
-                    // The write may have arrived before the link broke, and the owner may apply it until its ticket
-                    // expires. An earlier retry would let the client write a newer value in that time.
-                    if !running.needs.is_read() {
+                    // The write may have arrived before the link broke, and the owner may apply it until its lease
+                    // ends. An earlier retry would let the client write a newer value in that time.
+                    if !running.needs.is_read() || running.attempt.is_bound() {
+                        running.attempt.lose_link(cx.now.mono_us);
                         self.park(ticket, running);
                         continue;
                     }

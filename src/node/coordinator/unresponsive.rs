@@ -74,8 +74,10 @@ impl Coordinator {
                 recall.hear(node, None);
                 return self.continue_recall(cx, ticket, running, recall);
             }
-            // The owner may still apply a write.
-            stage @ Stage::Forwarded { .. } => (stage, running.needs.is_read()),
+            // Below cluster version 9, the owner may apply a write or grant a lock until the timer fires.
+            stage @ Stage::Forwarded { .. } => {
+                (stage, !running.attempt.is_timed() || running.needs.is_read() && running.unit.action.is_none())
+            }
             stage => (stage, true),
         };
         running.stage = stage;

@@ -3,6 +3,7 @@
 use crate::data::op::RequestError;
 use crate::node::context::SHARD_TICKET;
 use crate::wire::carriers::probe;
+use crate::wire::forwarding::{Forwarding, ForwardingBody, Leg};
 use crate::wire::levels::{LevelBody, RecentReply};
 use crate::wire::message::{Body, Role, Ticket};
 use crate::wire::serial::SerialBody;
@@ -52,10 +53,12 @@ pub(super) fn as_answer(message: &Message) -> Option<Timing> {
         (_, Some(LevelBody::Acknowledged(ack))) if ack.result.is_ok() => Some(Timing::Prompt(ack.first)),
         (_, Some(LevelBody::RoundReply { reply, .. })) if reply.lanes > 0 => Some(Timing::Prompt(reply.round)),
         (Some(Body::ScanReply { page: Ok(_), .. }), _)
+        | (_, Some(LevelBody::Forwarding(Forwarding { leg: Leg::Direct, body: ForwardingBody::Clock { .. } })))
         | (_, Some(LevelBody::EarlyReply(_) | LevelBody::RecentReply(RecentReply::Found { .. })))
         | (_, Some(LevelBody::Serial(SerialBody::Reply { .. } | SerialBody::Report { .. })))
         | (_, Some(LevelBody::Serial(SerialBody::Pong | SerialBody::NoRoom))) => Some(Timing::Untimed),
-        _ => match message.response()?.result {
+        _ => match &message.response()?.result {
+            Err(error) if *error == RequestError::lease_ended() => Some(Timing::Untimed),
             Err(RequestError::Overloaded(_) | RequestError::StoreFailed { .. }) => None,
             _ => Some(Timing::Untimed),
         },

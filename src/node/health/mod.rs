@@ -103,6 +103,11 @@ impl Health {
         self.wait(node).filter(|wait| wait.is_unresponsive).map(|wait| wait.since_us)
     }
 
+    /// Returns the time since which the peer has owed an answer, even if its patience has not ended.
+    pub fn owed_since_us(&self, node: NodeId) -> Option<u64> {
+        self.wait(node).map(|wait| wait.since_us)
+    }
+
     /// Returns true if the peer is unresponsive, and has owed an answer for at least `for_us`.
     pub fn is_silent_for(&self, node: NodeId, now_us: u64, for_us: u64) -> bool {
         self.silent_since_us(node).is_some_and(|since_us| now_us.saturating_sub(since_us) >= for_us)

@@ -25,6 +25,7 @@ use crate::data::clock::Now;
 use crate::data::id::NodeId;
 use crate::data::op::RequestError;
 use crate::storage::StoreError;
+use crate::wire::forwarding::{Forwarding, ForwardingBody};
 use crate::wire::levels::LevelBody;
 use crate::wire::message::Refusal;
 use crate::wire::peer_frame::PeerFrame;
@@ -125,6 +126,9 @@ impl Lane {
 
     /// Refuses a message that could not be sent, so that its request tries another node in the next batch.
     pub fn refuse_unsent(&mut self, now_us: u64, to: NodeId, message: Message, cause: String) {
+        if message.forward_ticket().is_some_and(|ticket| self.shard.hold_unsent(ticket)) {
+            return;
+        }
         let refusal = message.refused(self.shard.view().name_of(to), Refusal::Busy { cause });
         let epoch = self.shard.epoch();
         self.next_batch.extend(refusal.map(|message| Received { from: to, epoch, arrived_us: now_us, message }));
@@ -223,7 +227,10 @@ impl Lane {
                 // The shard measures a reply's age at `now`, which must not precede the read.
                 let has_max_age =
                     matches!(&level.body, LevelBody::Forward { bounds, .. } if bounds.max_age_ms.is_some());
-                if has_max_age && received.arrived_us > now.mono_us {
+                // Nor may it precede the reading of a peer's clock, or the leases for that peer would last too long.
+                let is_reading =
+                    matches!(level.body, LevelBody::Forwarding(Forwarding { body: ForwardingBody::Clock { .. }, .. }));
+                if (has_max_age || is_reading) && received.arrived_us > now.mono_us {
                     self.next_batch.push(received.clone());
                     return false;
                 }

@@ -164,6 +164,9 @@ impl Shard {
                     .tickets()
                     .try_for_each(|ticket| coordinator.take_write_ack(&mut cx, from, ticket, ack.result.clone()));
             }
+            LevelBody::Forwarding(message) => {
+                return self.handle_forwarding(now, (from, partition), message, overlay, out);
+            }
             LevelBody::EarlyReply(early) => {
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
                 return coordinator.take_early_reply(&mut cx, (from, partition), early);

@@ -9,6 +9,7 @@
 //! | `levels`, `serial` | pass on the requests and messages of the levels that do not just count replicas |
 //! | `undecided` | delays the messages and scans that must not miss an undecided serial write |
 //! | `flushes` | runs the requests of flushes, and those that they have held back |
+//! | `forwarding` | passes on leases, relayed messages and closed ports |
 //! | `replay` | keeps a partition out of quorums while it replays its writes after a snapshot |
 //! | `view` | reacts to peers going down, returning or losing their disk |
 //! | `health` | probes peers, and wakes the requests that await an unresponsive one |
@@ -18,6 +19,7 @@
 
 mod dispatch;
 mod flushes;
+mod forwarding;
 mod health;
 mod key_listing;
 mod levels;
@@ -188,6 +190,7 @@ impl Shard {
             view,
             options,
         };
+        shard.coordinator.note_start(now.mono_us);
         let out = &mut Effects::default();
         let (background, cx) = &mut shard.split_background(now, overlay, out);
         background.handover.plan(cx)?;
@@ -291,7 +294,9 @@ impl Shard {
                 self.handle_round_trip(node, round_trip_us);
                 Ok(())
             }
+            Event::News(News::PortClosed(node)) => self.handle_closed_port(now, node, overlay, out),
             Event::News(News::LinkUp(node)) => {
+                self.coordinator.forget_clock(node);
                 self.background.flushes.hurry();
                 self.handle_peer_up(now, node, overlay, out);
                 Ok(())
@@ -413,6 +418,7 @@ impl Shard {
         self.background.scrubber.save(&self.options, &self.replica.share, &self.view, overlay);
         self.replica.finish(overlay);
         self.coordinator.send_rounds(&mut self.replica, &self.view, &self.options, out);
+        self.coordinator.relay_replies(out);
         self.coordinator.peers.note_sends(&out.sends);
     }
 

@@ -21,6 +21,7 @@ use crate::host::clock::mono_us;
 use crate::host::reply::{HungUp, Reply};
 use crate::host::runtime;
 use crate::host::stall_detector::Absence;
+use crate::node::coordinator::attempt_unknown;
 use crate::ring::layout::Layout;
 use crate::wire::status::NodeStatus;
 use crate::wire::unit::Envelope;
@@ -114,6 +115,17 @@ impl Routed {
         Source::of(&request.op).filter(|_| is_ours && self.stores_replies())
     }
 
+    /// Returns true if a pop has failed because an owner that may have run it still does not answer. A repetition would only
+    /// keep the client waiting for the same error.
+    fn awaits_failed_owner(&self, key: &Key, first: &Response) -> bool {
+        let is_unknown = first.result.as_ref().is_err_and(|error| *error == attempt_unknown()) && self.has_version_9();
+        self.sender.backend.member().filter(|_| is_unknown).is_some_and(|node| {
+            let view = node.view();
+            let mut owners = view.owners(view.partition_of(&key.bytes));
+            owners.any(|owner| !view.is_up(owner) || node.health().is_unresponsive(owner))
+        })
+    }
+
     async fn submit_pop(&self, request: Request, source: Source, hung_up: &Arc<HungUp>) -> Response {
         // A repeated pop is an ordinary request, which would wait for the lock that its own unit holds.
         let limit_us = if matches!(self.route, Route::Direct) { request.timeout_us } else { 0 };
@@ -123,6 +135,7 @@ impl Routed {
             Err(error) => return refused(error),
         };
         let first = self.submit_once(pop.first_attempt(), hung_up).await;
+        let until_us = if self.awaits_failed_owner(pop.key(), &first) { 0 } else { until_us };
         let patience = async {
             if let left_us @ 1.. = until_us.saturating_sub(mono_us()) {
                 runtime::sleep(Duration::from_micros(left_us)).await;

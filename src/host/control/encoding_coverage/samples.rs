@@ -46,9 +46,10 @@ use crate::wire::client::{ServerMessage, ServerMessageV7};
 use crate::wire::codec;
 use crate::wire::control::{Ballot, ControlBody, HandoverBody, RoundResult};
 use crate::wire::flush::{FlushNews, FlushRecord, PauseRequest};
+use crate::wire::forwarding::{Forwarding, ForwardingBody, Leg, Relayed};
 use crate::wire::increments::TalliedIncrement;
 use crate::wire::interest::{Announcement, Interest};
-use crate::wire::levels::{AskedOperation, EarlyReply, LevelBody, Probe, ProbeReply};
+use crate::wire::levels::{AskedOperation, Bounds, EarlyReply, LevelBody, Probe, ProbeReply};
 use crate::wire::message::{Body, PeerMessage, Refusal};
 use crate::wire::peer_frame::{MessageBatch, PeerFrame};
 use crate::wire::proxy::ProxyMessage;
@@ -387,6 +388,21 @@ fn round() -> String {
     pin("LevelBody", [LevelBody::Round { probe, operations }, LevelBody::RoundReply { reply, known: vec![op_id] }])
 }
 
+fn forwarding() -> String {
+    let (request, bounds) = (Request::new(Key::new("k"), Op::Get), Some(Bounds { max_age_ms: Some(8), session: None }));
+    let relayed = Relayed { ticket: 7, request, bounds, until_us: 9, original_us: Some(6) };
+    let reply = ForwardingBody::Reply { ticket: 7, response: Box::new(response()), proof: Some(Box::default()) };
+    let messages = [
+        (Leg::Direct, ForwardingBody::AskClock { asked_us: 3, is_urgent: true }),
+        (Leg::Direct, ForwardingBody::Clock { asked_us: 3, mono_us: 4, wall_ms: 5 }),
+        (Leg::Direct, ForwardingBody::Renew { ticket: 7, until_us: 9 }),
+        (Leg::To(NodeId(2)), ForwardingBody::Request(Box::new(relayed))),
+        (Leg::From(NodeId(2)), reply),
+        (Leg::Direct, ForwardingBody::ReplyLost { ticket: 7 }),
+    ];
+    pin("LevelBody", messages.map(|(leg, body)| LevelBody::Forwarding(Forwarding { leg, body })))
+}
+
 fn increments() -> String {
     let (dot, path) = (Dot { incarnation: Incarnation(4), counter: 5 }, path::Path::new(Component::Counter, "p"));
     let list = vec![TalliedIncrement { op_id: OpId([3; 16]), dot, key: Key::new("k"), path }];
@@ -451,6 +467,7 @@ fn the_samples_of_version_9_keep_their_encodings() {
         round_digests(),
         write_batch(),
         round(),
+        forwarding(),
         successors(),
         increments(),
         bundles(),

@@ -4,8 +4,8 @@
 //! first owner sends its reply ahead of the write, and the forwarding owner passes that reply on once it has stored the write. For
 //! example, an `LPOP` that n2 forwards to n1 then takes one round trip, and not three.
 //!
-//! A voucher cannot show whether its sender has since retried the write elsewhere, so it is valid only while it is
-//! provably recent. The proof compares no clocks of different nodes. A voucher that contains a dot which the first
+//! A voucher cannot show whether its sender has since retried the write elsewhere, so it is valid only under an exclusive
+//! lease, or while it is provably recent. That proof compares no clocks of different nodes. A voucher that contains a dot which the first
 //! owner made 30 ms ago is at most 30 ms old.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -23,8 +23,8 @@ use crate::storage::StoreError;
 use crate::wire::levels::{EarlyReply, LevelBody};
 use crate::wire::message::Ticket;
 
-/// A voucher is valid for this long, or for a quarter of its request's timeout if that is less. No sender retries that
-/// soon.
+/// Without an exclusive lease, a voucher is valid for this long, or for a quarter of its request's timeout if that is less.
+/// No client retries that soon, and no node below cluster version 9.
 const YOUNG_US: u64 = 2 * AWAITED_US;
 /// The least time between two remembered dots of a partition.
 const SPACING_US: u64 = 5_000;
@@ -50,6 +50,9 @@ impl Vouchers {
         seen: &Context,
         probed_us: Option<u64>,
     ) -> bool {
+        if running.lease.is_exclusive {
+            return !running.lease.has_ended(cx);
+        }
         let since_us = cx.now.mono_us.saturating_sub(YOUNG_US.min(running.request.timeout_us / 4));
         let mut recent = self.recent.get(&running.partition).into_iter().flatten();
         recent
@@ -90,7 +93,7 @@ impl InFlightRequest {
     }
 }
 
-fn is_small(reply: &Reply) -> bool {
+pub(in crate::node::coordinator) fn is_small(reply: &Reply) -> bool {
     let (count, bytes) = match reply {
         Reply::Members(members) => (members.len(), members.iter().map(|member| member.len()).sum()),
         Reply::Pairs(pairs) => (pairs.len(), pairs.iter().map(|(name, value)| name.len() + value.len()).sum()),

@@ -23,8 +23,8 @@ use crate::wire::bundle::{Bundle, Decline, Turn, Verdict};
 use crate::wire::message::Ticket;
 use crate::wire::unit::{Action, LockId};
 
-/// A script needs no probe if its owner has answered a unit within this time plus a round trip.
-const HEARD_US: u64 = 20_000;
+/// A script or a pop needs no probe if its owner has replied within this time plus a round trip.
+pub(in crate::node::coordinator) const HEARD_US: u64 = 20_000;
 /// A shard forgets all probes once this many await their bundles. Each of those bundles then takes another round trip.
 const PROBES_MAX: usize = 4_096;
 
@@ -160,8 +160,10 @@ impl Coordinator {
         let Some(mut running) = self.pass_bundle_keys(cx, running)? else { return Ok(()) };
         if running.cancelled {
             return self.finish(cx, running, Err(RequestError::given_up()));
+        } else if running.lease.has_ended(cx) {
+            return self.reject_expired(cx, running);
         }
-        // The driver of a transaction repeats its commands only after the whole timeout.
+        // The driver of a transaction repeats its commands only after the lease or the whole timeout.
         let is_early = cx.now.mono_us.saturating_sub(running.started_us) < running.request.timeout_us / 4;
         let may_run = is_confirmed
             && running.request.fresh

@@ -123,7 +123,7 @@ pub(in crate::node::coordinator) struct UnitLocks {
     /// The client requests that began in this batch to wait for a transaction or script, here or at another node.
     began_waiting: Vec<RequestTicket>,
     /// True while this node's disk is nearly full.
-    pub(super) lacks_room: bool,
+    pub(in crate::node::coordinator) lacks_room: bool,
 }
 
 #[derive(Default)]
@@ -789,7 +789,7 @@ pub(in crate::node::coordinator) fn still_waiting() -> RequestError {
 }
 
 /// Returns true for the report of [`still_waiting`].
-pub(super) fn is_still_waiting(error: &RequestError) -> bool {
+pub(in crate::node::coordinator) fn is_still_waiting(error: &RequestError) -> bool {
     matches!(error, RequestError::Overloaded(cause) if cause == STILL_WAITING)
 }
 

@@ -1,7 +1,7 @@
 //! Keeps the requests of a transaction or script (a *unit*) at the node that keeps the lock of their key.
 //!
 //! The request that takes the lock changes no data, so it moves on to the next owner if an owner does not reply. All
-//! later requests go to the node that granted the lock and to no other, and each is sent once. A command whose outcome
+//! later requests go to the node that granted the lock and to no other, and each runs at most once. A command whose outcome
 //! is unknown is therefore never run again.
 //!
 //! An owner whose disk is nearly full could not store the unit's writes, so it leaves its locks to the next owner. The last
@@ -10,7 +10,6 @@
 use super::lock::{is_still_waiting, waited_too_long};
 use crate::data::id::NodeId;
 use crate::data::op::{RequestError, Response};
-use crate::node::coordinator::forward::UNRESPONSIVE_US;
 use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::node::coordinator::{Coordinator, RequestContext};
@@ -55,13 +54,8 @@ impl Coordinator {
         ) {
             return None;
         }
-        let (me, now_us) = (cx.options.me, cx.now.mono_us);
-        let is_usable = |node: NodeId| {
-            node != me
-                && !tried.contains(node)
-                && cx.view.is_up(node)
-                && !self.peers.is_silent_for(node, now_us, UNRESPONSIVE_US)
-        };
+        let me = cx.options.me;
+        let is_usable = |node: NodeId| node != me && !tried.contains(node) && !self.is_replaced(cx, node);
         let owners = running.owners_in_order(cx);
         let has_successor = owners.iter().copied().skip_while(|node| *node != me).any(is_usable);
         owners.into_iter().find(|node| has_successor && is_usable(*node))

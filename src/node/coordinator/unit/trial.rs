@@ -207,6 +207,7 @@ impl Trial<'_> {
         let needs = decoded.operation(&request.op).needs();
         let mut running = InFlightRequest::new(cx, arrival, request, (decoded, Some(action)), needs);
         (running.deadline_us, running.abandoned_us) = (bundle.deadline_us, bundle.abandoned_us);
+        running.lease = bundle.lease;
         (running.confirmation, running.skips_key_lock) = (bundle.confirmation.clone(), true);
         (running.unit.part, running.unit.before_lock) = (Part::Tried, Some(self.savepoint.last_dot));
         running.unit.is_sent_once = bundle.bundle().is_some_and(|bundle| !bundle.may_be_repeated());

@@ -15,6 +15,7 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::{Key, Reply, Request, RequestError, Response};
 use crate::data::provenance::Provenance;
+use crate::node::coordinator::forwarding::lease::Lease;
 use crate::node::coordinator::node_set::NodeMap;
 use crate::node::coordinator::quorum::{Owners, Quorum};
 use crate::node::coordinator::read::gather::is_blind;
@@ -54,6 +55,7 @@ struct LightWrite {
     stored: SmallVec<[(NodeId, Option<Incarnation>); 2]>,
     started_us: u64,
     abandoned_us: u64,
+    lease: Lease,
     /// The time that a stall of this node has taken from the write.
     stalled_us: u64,
     cancelled: bool,
@@ -145,12 +147,13 @@ impl Coordinator {
         cx: &mut RequestContext,
         (origin, partition): (Origin, Partition),
         (request, needs): (Request, Needs),
-        abandoned_us: u64,
+        (abandoned_us, lease): (u64, Lease),
     ) -> Result<Option<Request>, StoreError> {
         let (me, consistency, started_us) = (cx.options.me, request.consistency, cx.now.mono_us);
         let remaining_us = request.timeout_us.min(cx.options.settle_us).min(abandoned_us - started_us);
         let is_light = consistency.durable.is_none()
             && consistency.zones <= 1
+            && !lease.has_ended(cx)
             // A strict write that may be retried reads before it takes its timestamp.
             && (!consistency.owners_only || matches!(origin, Origin::Door { sole: true, .. }))
             && fallback_after_us(cx, remaining_us) >= LIGHT_US
@@ -189,6 +192,7 @@ impl Coordinator {
             stored: SmallVec::new(),
             started_us,
             abandoned_us,
+            lease,
             stalled_us: 0,
             cancelled: false,
         };
@@ -257,7 +261,7 @@ impl Coordinator {
         let LightWrite { origin, partition, started_us, request, .. } = write;
         let needs = Decoded::default().operation(&request.op).needs();
         let mut running = InFlightRequest::new(cx, (origin, partition, started_us), request, Default::default(), needs);
-        (running.abandoned_us, running.cancelled) = (write.abandoned_us, write.cancelled);
+        (running.abandoned_us, running.lease, running.cancelled) = (write.abandoned_us, write.lease, write.cancelled);
         (running.epoch, running.receipt.layout) = (write.epoch, write.layout);
         (running.receipt.needed, running.unit.has_started) = (replicating.quorum.needed(), true);
         for incarnation in write.stored.iter().filter_map(|(_, incarnation)| *incarnation) {

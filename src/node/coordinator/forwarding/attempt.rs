@@ -1,0 +1,388 @@
+//! One attempt of a forwarded request at its sender, from the send until the reply or the decision to leave the owner.
+//!
+//! A sender starts no other attempt of a write before the lease has ended, unless the owner has replied or its process is dead.
+
+use super::lease::{LEASE_MAX_US, Lease};
+use super::reach::Reach;
+use super::{CHECK_US, Way};
+use crate::data::id::NodeId;
+use crate::data::op::{RequestError, Response};
+use crate::node::coordinator::forward::reads_one_replica;
+use crate::node::coordinator::node_set::NodeSet;
+use crate::node::coordinator::request::{InFlightRequest, Stage};
+use crate::node::coordinator::unit::bundle::HEARD_US;
+use crate::node::coordinator::unit::lock::is_still_waiting;
+use crate::node::coordinator::{Coordinator, RequestContext};
+use crate::storage::StoreError;
+use crate::wire::forwarding::{ForwardingBody, Relayed};
+use crate::wire::message::Ticket;
+
+/// A request is sent to one owner again at most this often because it had no lease, or found no link.
+const RESENDS_MAX: u8 = 8;
+
+/// The rule by which a request leaves its owner.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+enum Rule {
+    /// Below cluster version 9, the request's timer ends the attempt.
+    #[default]
+    Timed,
+    /// A read also goes to a second owner when the first is late.
+    Hedged,
+    /// Any owner may coordinate the write, so it leaves an unresponsive one.
+    Free,
+    /// The request needs its first owner, and leaves it only at a takeover.
+    Bound,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+enum Progress {
+    /// The request waits for a way to its owner.
+    #[default]
+    Held,
+    /// The request was sent without a lease, so it cannot run.
+    Void,
+    Sent,
+    /// The request was sent more than once under its ticket.
+    Copied,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(in crate::node::coordinator) struct Attempt {
+    rule: Rule,
+    progress: Progress,
+    /// The node to which the request was last sent: the owner or a relay.
+    hop: Option<NodeId>,
+    /// The time of the first send, on the owner's clock.
+    original_us: u64,
+    /// The end of the lease, on this node's clock.
+    lease_us: u64,
+    /// The wait after the lease. If the owner's wall clock is ahead, its attempt could otherwise beat the client's next write.
+    spread_us: u64,
+    /// The time at which the request or its reply counts as lost, although the owner answers probes.
+    until_us: u64,
+    resends: u8,
+    /// The number of leases that have proved too short. Each doubles the next one.
+    lapses: u8,
+}
+
+impl Attempt {
+    pub fn is_timed(&self) -> bool {
+        self.rule == Rule::Timed
+    }
+
+    pub fn is_bound(&self) -> bool {
+        self.rule == Rule::Bound
+    }
+
+    pub fn is_hedged(&self) -> bool {
+        self.rule == Rule::Hedged
+    }
+
+    /// Notes that the link has broken, so that the request or its reply may be lost.
+    pub fn lose_link(&mut self, now_us: u64) {
+        self.until_us = self.until_us.min(now_us);
+    }
+
+    pub fn postpone(&mut self, stalled_us: u64) {
+        self.until_us = self.until_us.saturating_add(stalled_us);
+    }
+
+    pub fn may_have_run(&self) -> bool {
+        self.is_timed() || matches!(self.progress, Progress::Sent | Progress::Copied)
+    }
+}
+
+fn rule_of(cx: &RequestContext, running: &InFlightRequest, to: NodeId) -> Rule {
+    let (needs, partition) = (running.needs, running.partition);
+    // Outside a replay, an owner forwards a write only because it needs the first owner.
+    let needs_first_owner = needs.prefers_first_owner(running.request.alike)
+        || !needs.is_read() && cx.view.is_owner(partition, cx.options.me) && !cx.replica.is_replaying(partition);
+    if running.unit.action.is_some() || needs_first_owner && cx.view.is_owner(partition, to) {
+        Rule::Bound
+    } else if needs.is_read() {
+        Rule::Hedged
+    } else {
+        Rule::Free
+    }
+}
+
+/// Returns the time at which a request leaves a first owner that it cannot reach, even before the takeover. A removal is
+/// correct at any coordinator, so even a short timeout leaves it time for another one.
+fn last_chance_us(running: &InFlightRequest) -> u64 {
+    match running.needs.is_plain_removal() && running.lock_id().is_none() {
+        true => running.started_us.midpoint(running.deadline_us),
+        false => u64::MAX,
+    }
+}
+
+impl Coordinator {
+    /// Returns how long one attempt between this node and a responsive `peer` may take, of the time that is left.
+    pub(in crate::node::coordinator) fn attempt_us(&self, peer: NodeId, left_us: u64) -> u64 {
+        (left_us / 3).max(3 * self.peers.patience_us(peer))
+    }
+
+    /// Sends a request to the owner `to`, or holds it until that owner can be reached. Returns its ticket.
+    pub(in crate::node::coordinator) fn begin_attempt(
+        &mut self,
+        cx: &mut RequestContext,
+        running: &mut InFlightRequest,
+        to: NodeId,
+    ) -> Result<Ticket, StoreError> {
+        let (now_us, sequence, rule) = (cx.now.mono_us, self.ticket(), rule_of(cx, running, to));
+        let until_us = now_us + self.attempt_us(to, running.remaining_us(cx));
+        let Attempt { resends, lapses, .. } = running.attempt;
+        running.attempt = Attempt { rule, until_us, resends, lapses, ..Attempt::default() };
+        if rule == Rule::Hedged {
+            running.wake_us = now_us + self.forward_hedge_us(cx, running, to);
+            running.attempt.progress = Progress::Sent;
+            cx.stats.add("forwards_total", 1);
+            return self.send_forward(cx, running, to, sequence).map(|()| sequence);
+        }
+        let hop = match self.reach(cx, to) {
+            _ if rule == Rule::Free => to,
+            Reach::Through(hop) => hop,
+            Reach::Unknown | Reach::Lost => {
+                running.wake_us = now_us;
+                return Ok(sequence);
+            }
+        };
+        let (way, patience_us) = (Way { peer: to, hop, partition: running.partition }, self.peers.patience_us(to));
+        let lease_us = self.lease_end_us(cx, running, to, now_us + (patience_us << lapses));
+        let times = self.clocks.translate(to, now_us).zip(self.clocks.translate(to, lease_us));
+        if times.is_none() || lapses > 0 {
+            way.ask_clock(cx);
+        }
+        let times = times.filter(|_| !self.needs_sign_of_life(cx, running, to));
+        let (original_us, ends_us) = times.unwrap_or_default();
+        running.attempt = Attempt { progress: Progress::Void, hop: Some(hop), original_us, ..running.attempt };
+        if times.is_some() {
+            let spread_us = if running.needs.is_read() { 0 } else { self.clocks.spread_us(cx, running.partition) };
+            running.attempt = Attempt { progress: Progress::Sent, lease_us, spread_us, ..running.attempt };
+            cx.stats.add("forwards_total", 1);
+        }
+        running.wake_us = now_us + patience_us / 2;
+        let ticket = Lease { ends_us, is_exclusive: running.is_sole() || running.lease.is_exclusive }.ticket(sequence);
+        if way.is_relayed() {
+            send_relayed(cx, running, (way, ticket), ends_us, None);
+        } else {
+            self.send_forward(cx, running, to, ticket)?;
+        }
+        Ok(ticket)
+    }
+
+    /// Returns true for a pop whose owner may have failed unnoticed, because an unanswered pop fails. The check costs another owner
+    /// only the round trip that its voucher saves, and any other node makes it only nearby.
+    fn needs_sign_of_life(&self, cx: &RequestContext, running: &InFlightRequest, to: NodeId) -> bool {
+        if running.unit.action.is_some() || !running.operation().is_pop() {
+            return false;
+        }
+        let round_trip_us = self.peers.round_trip_us(to);
+        (round_trip_us < HEARD_US || cx.view.is_owner(running.partition, cx.options.me))
+            && self.contacts.replied_us.get(&to).is_none_or(|at_us| at_us + HEARD_US + round_trip_us < cx.now.mono_us)
+    }
+
+    /// Returns the earliest time from `least_us` on at which the request or its client could leave the owner.
+    fn lease_end_us(&self, cx: &RequestContext, running: &InFlightRequest, to: NodeId, least_us: u64) -> u64 {
+        let now_us = cx.now.mono_us;
+        let leaves_us = if running.attempt.is_bound() {
+            let since_us = self.unreached_since_us(to).unwrap_or(now_us);
+            (since_us + self.takeover_us(to)).min(last_chance_us(running).max(since_us + self.peers.patience_us(to)))
+        } else {
+            (self.peers.owed_since_us(to).unwrap_or(now_us) + self.peers.patience_us(to)).min(running.attempt.until_us)
+        };
+        leaves_us.max(least_us).min(running.deadline_us).min(running.lease.ends_us).min(now_us + LEASE_MAX_US)
+    }
+
+    /// Returns the time in which the best other owner would answer a forwarded read, which takes two round trips.
+    fn forward_hedge_us(&self, cx: &RequestContext, running: &InFlightRequest, to: NodeId) -> u64 {
+        let others = cx.view.owners(running.partition).filter(|node| ![to, cx.options.me].contains(node));
+        let best_us = others.filter(|node| self.hears(cx, *node)).map(|node| self.peers.high_us(node)).min();
+        best_us.map_or(u64::MAX, |best_us| CHECK_US + 2 * best_us).min(self.peers.patience_us(to))
+    }
+
+    /// Acts on the state of the owner that a forwarded request awaits. Only a timed attempt must wait for its timer.
+    pub(in crate::node::coordinator) fn check_attempt(
+        &mut self,
+        cx: &mut RequestContext,
+        ticket: Ticket,
+        mut running: Box<InFlightRequest>,
+        to: NodeId,
+    ) -> Result<(), StoreError> {
+        let (now_us, attempt, partition) = (cx.now.mono_us, running.attempt, running.partition);
+        self.peers.expect(to, partition, now_us);
+        running.wake_us = now_us + CHECK_US;
+        let reach = match attempt.rule {
+            Rule::Timed => Reach::Lost,
+            Rule::Hedged | Rule::Free if !self.hears(cx, to) || now_us >= attempt.until_us => Reach::Lost,
+            Rule::Hedged | Rule::Free => Reach::Through(to),
+            Rule::Bound => {
+                if self.peers.is_late(to) {
+                    self.contacts.search(to, partition, self.peers.owed_since_us(to).unwrap_or(now_us), now_us);
+                }
+                match self.reach(cx, to) {
+                    Reach::Unknown if now_us >= last_chance_us(&running) && !self.hears(cx, to) => Reach::Lost,
+                    reach => reach,
+                }
+            }
+        };
+        match reach {
+            Reach::Unknown => {}
+            Reach::Lost => {
+                if self.contacts.is_dead(to) {
+                    running.attempt.lease_us = attempt.lease_us.min(now_us);
+                }
+                let free_us = running.attempt.lease_us + attempt.spread_us;
+                if now_us >= free_us {
+                    cx.stats.add("forward_retries_total", 1);
+                    return self.forward_on(cx, running, attempt.may_have_run());
+                }
+                running.wake_us = running.wake_us.min(free_us);
+            }
+            Reach::Through(_) if attempt.is_hedged() => self.hedge_forward(cx, ticket, &mut running, to)?,
+            Reach::Through(hop) => {
+                let sends_again = attempt.hop != Some(hop) || now_us >= attempt.until_us;
+                if sends_again && !attempt.may_have_run() {
+                    return self.forward_again(cx, running);
+                } else if attempt.may_have_run() && !running.cancelled {
+                    self.renew(cx, &mut running, (Way { peer: to, hop, partition }, ticket), sends_again);
+                }
+            }
+        }
+        running.wake_us = running.wake_us.min(running.deadline_us);
+        self.park(ticket, running);
+        Ok(())
+    }
+
+    /// Extends a lease of which half has passed, or sends a copy of the request with a new lease.
+    fn renew(
+        &self,
+        cx: &mut RequestContext,
+        running: &mut InFlightRequest,
+        (way, ticket): (Way, Ticket),
+        sends_copy: bool,
+    ) {
+        let (now_us, attempt) = (cx.now.mono_us, running.attempt);
+        let lease_us = self.lease_end_us(cx, running, way.peer, 0).max(attempt.lease_us);
+        let span_us = if attempt.is_bound() { self.takeover_us(way.peer) } else { self.peers.patience_us(way.peer) };
+        let Some(until_us) = self.clocks.translate(way.peer, lease_us) else { return way.ask_clock(cx) };
+        if sends_copy {
+            send_relayed(cx, running, (way, ticket), until_us, Some(attempt.original_us));
+            let until_us = now_us + self.attempt_us(way.peer, running.remaining_us(cx));
+            running.attempt = Attempt { progress: Progress::Copied, hop: Some(way.hop), lease_us, until_us, ..attempt };
+        } else if lease_us > attempt.lease_us && attempt.lease_us <= now_us + span_us / 2 + CHECK_US {
+            way.send(cx.out, ForwardingBody::Renew { ticket, until_us });
+            running.attempt.lease_us = lease_us;
+        }
+    }
+
+    /// Sends a read to a second owner if the first is late. A read at `one` keeps to its owner, or it could go backwards.
+    fn hedge_forward(
+        &mut self,
+        cx: &mut RequestContext,
+        ticket: Ticket,
+        running: &mut InFlightRequest,
+        to: NodeId,
+    ) -> Result<(), StoreError> {
+        let Stage::Forwarded { tried, .. } = &running.stage else { return Ok(()) };
+        if running.attempt.progress == Progress::Copied || !self.peers.is_late(to) || reads_one_replica(running) {
+            return Ok(());
+        }
+        let mut tried = tried.clone();
+        tried.insert(to);
+        let next = self.route(cx, running, &tried)?;
+        if let Some(next) = next.filter(|next| cx.view.is_owner(running.partition, *next) && self.hears(cx, *next)) {
+            cx.stats.add("forward_hedges_total", 1);
+            (running.stage, running.attempt.progress) = (Stage::Forwarded { to: next, tried }, Progress::Copied);
+            self.send_forward(cx, running, next, ticket)?;
+        }
+        Ok(())
+    }
+
+    /// Routes a request again, without skipping the owner of its last attempt.
+    fn forward_again(&mut self, cx: &mut RequestContext, mut running: Box<InFlightRequest>) -> Result<(), StoreError> {
+        let tried = match std::mem::replace(&mut running.stage, Stage::Starting) {
+            Stage::Forwarded { tried, .. } => tried,
+            _ => NodeSet::default(),
+        };
+        if running.cancelled {
+            return self.finish(cx, running, Err(RequestError::given_up()));
+        } else if running.has_expired(cx) {
+            return self.reject_expired(cx, running);
+        }
+        running.request.fresh &= running.is_waited_for(cx);
+        match self.route(cx, &running, &tried)? {
+            Some(to) => self.forward(cx, running, to, tried),
+            None => self.begin(cx, running),
+        }
+    }
+
+    /// Returns the request if the owner's `response` ends its attempt, and is no mere demand for a lease.
+    pub(in crate::node::coordinator) fn end_attempt(
+        &mut self,
+        cx: &mut RequestContext,
+        (from, ticket): (NodeId, Ticket),
+        mut running: Box<InFlightRequest>,
+        response: &Response,
+    ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
+        self.contacts.replied_us.insert(from, cx.now.mono_us);
+        let attempt = &mut running.attempt;
+        match &response.result {
+            Err(error) if *error == RequestError::lease_ended() && attempt.resends < RESENDS_MAX => {
+                attempt.resends += 1;
+                attempt.lapses += u8::from(attempt.may_have_run());
+                self.forward_again(cx, running)?;
+            }
+            // The owner's lane may have refused one copy while the other runs, so the request leaves as if it were unanswered.
+            Err(
+                error
+                @ (RequestError::Overloaded(_) | RequestError::Stopping { .. } | RequestError::StoreFailed { .. }),
+            ) if attempt.progress == Progress::Copied && !running.needs.is_read() && !is_still_waiting(error) => {
+                (attempt.rule, attempt.until_us) = (Rule::Free, cx.now.mono_us);
+                self.park(ticket, running);
+            }
+            _ => {
+                (attempt.resends, attempt.lapses) = (0, 0);
+                return Ok(Some(running));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Continues a request whose owner no longer has the reply. A retry there finds it by the operation ID.
+    pub(super) fn retry_at_same_owner(
+        &mut self,
+        cx: &mut RequestContext,
+        owner: NodeId,
+        ticket: Ticket,
+    ) -> Result<(), StoreError> {
+        let Some(mut running) = self.unpark_forwarded(owner, ticket) else { return Ok(()) };
+        if running.lock_id().is_some() && !running.needs.is_read() {
+            return self.forward_on(cx, running, true);
+        }
+        self.note_unanswered(cx, &mut running, owner);
+        self.forward_again(cx, running)
+    }
+
+    /// Holds a request for its first owner that could not be sent, because a missing link must not cause a takeover. Returns
+    /// false for any other request.
+    pub(crate) fn hold_unsent(&mut self, ticket: Ticket) -> bool {
+        let Some(attempt) = self.running.get_mut(&ticket).map(|running| &mut running.attempt) else { return false };
+        let holds = attempt.is_bound() && attempt.progress != Progress::Copied && attempt.resends < RESENDS_MAX;
+        if holds {
+            *attempt = Attempt { rule: Rule::Bound, resends: attempt.resends + 1, ..Attempt::default() };
+        }
+        holds
+    }
+}
+
+fn send_relayed(
+    cx: &mut RequestContext,
+    running: &InFlightRequest,
+    (way, ticket): (Way, Ticket),
+    until_us: u64,
+    original_us: Option<u64>,
+) {
+    let (request, bounds) = (running.for_owner(cx), running.bounded.as_ref().map(|bounded| bounded.bounds.clone()));
+    way.send(cx.out, ForwardingBody::Request(Box::new(Relayed { ticket, request, bounds, until_us, original_us })));
+    cx.stats.add("relayed_forwards_total", u64::from(way.is_relayed()));
+}
