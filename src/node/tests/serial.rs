@@ -330,7 +330,7 @@ fn the_first_write_after_an_idle_link_was_cut_takes_another_route() {
     let mut cluster = Cluster::new();
     let began_ms = cluster.now.wall_ms;
     assert_eq!(cluster.serially(1, increment()), Ok(Reply::Integer(1)));
-    assert!(cluster.now.wall_ms - began_ms < 10, "the answer to the ping ends the pause");
+    assert!(cluster.now.wall_ms - began_ms < 10, "a write needs no ping");
     cluster.cut = BTreeSet::from([(0, 1), (1, 0)]);
     cluster.wait(10);
     assert_eq!(cluster.serially(1, increment()), Ok(Reply::Integer(2)));

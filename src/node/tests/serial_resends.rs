@@ -1,0 +1,103 @@
+//! Serial writes whose leader fails while they are in flight.
+
+use super::serial::{increment, serial};
+use super::*;
+use crate::data::op::Outcome;
+
+/// Returns three owners and a further node. Node 0 leads, and `k` is 1.
+fn led_by_first_owner(planted: InjectedBug) -> Cluster {
+    let mut cluster = Cluster::of(&["a", "b", "c", "d"], 1).with_bug_everywhere(planted);
+    assert_eq!(cluster.serially(0, increment()), Ok(Reply::Integer(1)));
+    cluster
+}
+
+fn start(cluster: &mut Cluster, node: usize, op: Op) -> RequestTicket {
+    let request = cluster.request("k", op, Consistency::default());
+    cluster.submit(node, request, serial())
+}
+
+fn freeze_leader(cluster: &mut Cluster) {
+    cluster.stalled = Some((0, cluster.now.mono_us + 1_000_000));
+}
+
+#[test]
+fn a_write_succeeds_soon_and_counts_once_whenever_its_leader_freezes() {
+    for (node, after_ms) in (1..4).flat_map(|node| (0..6).map(move |after_ms| (node, after_ms))) {
+        let mut cluster = Cluster { delay_us: 1_000, ..led_by_first_owner(InjectedBug::None) };
+        let (ticket, began_ms) = (start(&mut cluster, node, increment()), cluster.now.wall_ms);
+        (0..after_ms).for_each(|_| cluster.tick(1));
+        freeze_leader(&mut cluster);
+        let (response, proof) = cluster.answer(ticket);
+        assert_eq!((response.result, proof.position), (Ok(Reply::Integer(2)), Some(2)), "{node} {after_ms}");
+        assert!(cluster.now.wall_ms - began_ms <= 250, "{node} {after_ms}");
+        (0..300).for_each(|_| cluster.tick(10));
+        assert_eq!(cluster.serially(0, Op::Get), Ok(text("2")), "{node} {after_ms}");
+    }
+}
+
+#[test]
+fn a_first_attempt_does_not_run_after_a_resent_one_that_changed_nothing() {
+    for (planted, value) in [(InjectedBug::None, Reply::Value(None)), (InjectedBug::OvertakenAttemptsRun, text("held"))]
+    {
+        let mut cluster = led_by_first_owner(planted);
+        freeze_leader(&mut cluster);
+        assert_eq!(cluster.serially(3, cluster.lock(60_000)), Ok(Reply::Bool(false)));
+        assert_eq!(cluster.serially(3, Op::Delete), Ok(Reply::Bool(true)));
+        (0..300).for_each(|_| cluster.tick(10));
+        assert_eq!(cluster.serially(1, Op::Get), Ok(value));
+    }
+}
+
+#[test]
+fn a_leader_that_may_have_forgotten_the_first_attempt_does_not_run_the_write() {
+    let cases =
+        [(InjectedBug::None, Err(Outcome::Unknown)), (InjectedBug::UnknownIdsTakenForNew, Ok(Reply::Integer(3)))];
+    for (planted, expected) in cases {
+        let mut cluster = led_by_first_owner(planted);
+        cluster.cut.insert((0, 3));
+        let (ticket, now_us) = (start(&mut cluster, 3, increment()), cluster.now.mono_us);
+        (0..3).for_each(|node| cluster.with_replica(node, |replica, _| replica.recent.forget(now_us + 1)));
+        assert_eq!(cluster.answer(ticket).0.result.map_err(|error| error.outcome()), expected);
+    }
+}
+
+#[test]
+fn a_new_leader_that_has_missed_the_proposal_gets_its_reply_from_the_log() {
+    let mut cluster = led_by_first_owner(InjectedBug::None);
+    cluster.cut = BTreeSet::from([(0, 1), (0, 3)]);
+    let ticket = start(&mut cluster, 3, increment());
+    cluster.isolated = Some(0);
+    let (response, _) = cluster.answer(ticket);
+    assert_eq!((response.result, response.receipt.duplicate), (Ok(Reply::Integer(2)), true));
+}
+
+#[test]
+fn a_carried_reply_that_has_missed_a_plain_write_is_not_repeated() {
+    let mut cluster = led_by_first_owner(InjectedBug::None);
+    cluster.cut = BTreeSet::from([(1, 0), (2, 0)]);
+    assert_eq!(cluster.run(1, "k", increment()), Reply::Integer(2));
+    let ticket = start(&mut cluster, 3, increment());
+    cluster.isolated = Some(0);
+    assert_ne!(cluster.answer(ticket).0.result, Ok(Reply::Integer(2)));
+    assert_eq!(cluster.serially(1, Op::Get), Ok(text("3")));
+}
+
+#[test]
+fn a_healthy_cluster_resends_nothing_and_stores_no_reply() {
+    let mut cluster = led_by_first_owner(InjectedBug::None);
+    for number in 2..20 {
+        assert_eq!(cluster.serially(number as usize % 4, increment()), Ok(Reply::Integer(number)));
+    }
+    assert_eq!((cluster.count("serial_resends_total"), cluster.rows(0)), (0, 1));
+}
+
+#[test]
+fn a_leader_that_yields_passes_its_commands_on() {
+    let mut cluster = led_by_first_owner(InjectedBug::None);
+    let view = Arc::new(cluster.view.with_yielding(cluster.nodes[0].0, true));
+    (0..4).for_each(|node| cluster.deliver(node, Event::News(News::View(view.clone()))));
+    for node in 0..4 {
+        let Response { result, receipt } = cluster.run_with(node, "k", increment(), serial()).0;
+        assert_eq!((result, receipt.coordinator), (Ok(Reply::Integer(node as i64 + 2)), Some(cluster.nodes[1].0)));
+    }
+}
