@@ -19,9 +19,10 @@ use tokio::time::{Instant, timeout};
 use super::messages::{Outgoing, Received};
 use crate::data::op::{RequestError, Response};
 use crate::net::entropy;
-use crate::ring::record::FIRST_VERSION;
-use crate::wire::client::{ClientMessage, ServerMessage};
-use crate::wire::transit;
+use crate::ring::record::{FIRST_VERSION, PROVENANCE_VERSION};
+use crate::wire::client::{ClientMessage, ClientMessageV7, ServerMessage};
+use crate::wire::codec;
+use crate::wire::transit::{self, ClientLease};
 
 pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
@@ -89,15 +90,24 @@ pub(crate) struct PathStats {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct WaitLimits {
     pub longest: Duration,
-    /// True if the request can be retried at another node. The wait then ends early if the node sends no packets, or
-    /// answers no requests at all.
-    pub others: bool,
+    pub failover: Failover,
+}
+
+/// When a request may leave its node for another before its time limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Failover {
+    Never,
+    /// A read leaves if the node sends no packets, or answers no requests at all.
+    AnyTime,
+    /// A write leaves a node that sends no packets, once its lease has ended. Before that, this attempt could overwrite the
+    /// client's next write. A node below protocol version 9 knows no leases, and gets the whole time.
+    AfterLease,
 }
 
 impl WaitLimits {
     /// Returns limits that wait the full `longest` time without failing over early.
     pub fn alone(longest: Duration) -> Self {
-        Self { longest, others: false }
+        Self { longest, failover: Failover::Never }
     }
 }
 
@@ -111,6 +121,13 @@ const ANSWERS_MIN: u64 = 64;
 /// from it since the request was sent, because a large reply may be in transit.
 const STUCK_BYTES_MAX: u64 = 16 << 10;
 
+/// One in this many requests of a link renews the round trip for its leases.
+const ROUND_TRIP_SAMPLING: u64 = 31;
+/// A larger write has no lease, because it may take that long to arrive.
+const LEASED_BYTES_MAX: usize = 16 << 10;
+/// A write leaves its node after this many steps of its lease without a packet. The first of them ends with a ping.
+const QUIET_STEPS: u32 = ClientLease::STEPS - 1;
+
 /// The reason why a request on a link got no reply.
 pub(crate) enum CallFailure {
     /// Too many requests are in flight. The request was not sent.
@@ -121,6 +138,8 @@ pub(crate) enum CallFailure {
     Broken { why: String, sent: bool },
     /// No reply arrived in time. The request may have arrived.
     Silent(LateReply),
+    /// The lease of a write has ended, and the node sends no packets. The request may have arrived.
+    Lapsed(LateReply),
     /// The node is reachable but has answered no request for twice its usual worst latency. It may be partitioned from
     /// its peers.
     Stuck(LateReply),
@@ -177,6 +196,10 @@ pub(crate) struct LinkState {
     answers: AtomicU64,
     /// A decaying maximum of recent reply latencies, in microseconds.
     slowest_us: AtomicU64,
+    /// The transport's round trip, as sampled for a recent write.
+    round_trip_us: AtomicU64,
+    /// The age of the link at its latest ping, in shortest steps of a lease.
+    pinged_step: AtomicU64,
     /// The reason why the link closed, once it has.
     over: OnceLock<String>,
 }
@@ -194,6 +217,8 @@ impl LinkState {
             last_event_ticket: AtomicU64::new(0),
             answers: AtomicU64::new(0),
             slowest_us: AtomicU64::new(0),
+            round_trip_us: AtomicU64::new(0),
+            pinged_step: AtomicU64::new(0),
             over: OnceLock::new(),
         }
     }
@@ -376,6 +401,11 @@ impl Link {
             _ => Duration::ZERO,
         };
         let Some(frame) = outgoing.encode(self.wire.version()) else { return Ok(Received::not_finalized(id)) };
+        let lease = self.lease(number, frame.len(), limits);
+        let frame = match lease {
+            Some(lease) => codec::encode_v7(&ClientMessageV7::Leased { lease_us: lease.lease_us(), frame }),
+            None => frame,
+        };
         let (asker, mut answer) = oneshot::channel();
         {
             let mut waiting = self.shared.lock();
@@ -389,7 +419,7 @@ impl Link {
         if self.is_over() {
             return Err(self.broken(frame.len(), false));
         }
-        let path_stats = limits.others.then(|| self.wire.path_stats());
+        let path_stats = (limits.failover == Failover::AnyTime).then(|| self.wire.path_stats());
         match self.wire.send(&frame) {
             Ok(()) => {}
             Err(SendRefused::Full) => return Err(CallFailure::Full),
@@ -397,7 +427,11 @@ impl Link {
             Err(SendRefused::Closed) => return Err(self.broken(frame.len(), false)),
         }
         let began = entropy::instant();
-        match self.wait(&mut answer, limits.longest, path_stats).await {
+        let waited = match lease {
+            Some(lease) => self.wait_with_lease(&mut answer, limits.longest, lease).await,
+            None => self.wait(&mut answer, limits.longest, path_stats).await,
+        };
+        match waited {
             Ok(Ok(received)) => {
                 self.shared.handle_answer(began.elapsed());
                 if is_expired_in_transit(&received.message) && built.elapsed() < expires_after {
@@ -416,8 +450,63 @@ impl Link {
                 if counts && self.shared.handle_timeout(number) {
                     self.close("no answers");
                 }
-                Err(CallFailure::Silent(LateReply { answer, _ticket: ticket }))
+                let late = LateReply { answer, _ticket: ticket };
+                let has_lapsed = lease.is_some() && quiet == WaitEnd::Unreachable;
+                Err(if has_lapsed { CallFailure::Lapsed(late) } else { CallFailure::Silent(late) })
             }
+        }
+    }
+
+    /// Returns true if the node honours leases and reports its fitness.
+    pub fn has_leases(&self) -> bool {
+        self.wire.version() >= PROVENANCE_VERSION
+    }
+
+    /// Returns the lease of request `number`, if it may have one that ends before its time limit.
+    fn lease(&self, number: u64, bytes: usize, limits: WaitLimits) -> Option<ClientLease> {
+        if limits.failover != Failover::AfterLease || bytes > LEASED_BYTES_MAX || !self.has_leases() {
+            return None;
+        }
+        let LinkState { round_trip_us, slowest_us, .. } = &*self.shared;
+        // Reading the statistics locks the connection.
+        if number.is_multiple_of(ROUND_TRIP_SAMPLING) || round_trip_us.load(Ordering::Relaxed) == 0 {
+            round_trip_us.store(self.wire.path_stats().round_trip.as_micros() as u64, Ordering::Relaxed);
+        }
+        let lease = ClientLease::new(round_trip_us.load(Ordering::Relaxed), slowest_us.load(Ordering::Relaxed));
+        (Duration::from_micros(lease.wait_us()) < limits.longest).then_some(lease)
+    }
+
+    /// Waits up to `longest` for the reply to a write, or until its lease has ended and the node is silent. It counts steps
+    /// instead of time, so that a stall of this process is not taken for silence.
+    async fn wait_with_lease(
+        &self,
+        answer: &mut oneshot::Receiver<Received>,
+        longest: Duration,
+        lease: ClientLease,
+    ) -> Result<Result<Received, RecvError>, WaitEnd> {
+        let (began, step) = (entropy::instant(), Duration::from_micros(lease.wait_us()) / ClientLease::STEPS);
+        let (mut packets, mut quiet_steps, mut left) = (None, 0, longest);
+        // The first step only takes a baseline, so the loop outlasts the lease.
+        while quiet_steps < QUIET_STEPS {
+            if quiet_steps > 0 {
+                self.ping();
+            }
+            if let Ok(answered) = timeout(step.min(left), &mut *answer).await {
+                return Ok(answered);
+            }
+            left = longest.checked_sub(began.elapsed()).ok_or(WaitEnd::Slow)?;
+            let received = self.wire.path_stats().packets;
+            quiet_steps = if packets.replace(received) == Some(received) { quiet_steps + 1 } else { 0 };
+        }
+        Err(WaitEnd::Unreachable)
+    }
+
+    /// Makes a live node send a packet. All waiting writes share one ping, whose reply matches no request.
+    fn ping(&self) {
+        let step = self.shared.created.elapsed().as_micros() as u64 / ClientLease::STEP_US_MIN;
+        if self.shared.pinged_step.swap(step, Ordering::Relaxed) != step {
+            // A link that refuses the frame is closed, or has other packets to send.
+            let _ = self.wire.send(&codec::encode(&ClientMessage::Layout { ticket: 0 }));
         }
     }
 
@@ -465,7 +554,6 @@ fn parse_frame_limit(why: &str) -> Option<u64> {
 mod tests {
     use super::*;
     use crate::data::op::{Key, Op, Request, ScanPage};
-    use crate::wire::codec;
 
     /// A connection that accepts every frame and never replies.
     struct NeverReplies;
@@ -489,6 +577,51 @@ mod tests {
     async fn time_out(link: &Link) {
         let asked = link.call(|ticket| ClientMessage::Layout { ticket }, WaitLimits::alone(COUNTED_TIMEOUT_MIN)).await;
         assert!(matches!(asked, Err(CallFailure::Silent(_))));
+    }
+
+    /// A connection of this protocol version that never replies. A live node acknowledges each frame with a packet.
+    struct Acknowledges {
+        version: u16,
+        is_live: bool,
+        frames: Arc<Mutex<Vec<Bytes>>>,
+    }
+
+    impl FrameSender for Acknowledges {
+        fn send(&self, frame: &Bytes) -> Result<(), SendRefused> {
+            self.frames.lock().unwrap().push(frame.clone());
+            Ok(())
+        }
+
+        fn path_stats(&self) -> PathStats {
+            let packets = if self.is_live { self.frames.lock().unwrap().len() as u64 } else { 0 };
+            PathStats { packets, ..PathStats::default() }
+        }
+
+        fn close(&self, _: &str) {}
+
+        fn version(&self) -> u16 {
+            self.version
+        }
+    }
+
+    #[tokio::test]
+    async fn a_write_leaves_early_only_after_its_lease_and_only_a_silent_node() {
+        for (version, is_live, leaves) in [(9, false, true), (9, true, false), (8, false, false)] {
+            let frames = Arc::new(Mutex::new(Vec::new()));
+            let wire = Acknowledges { version, is_live, frames: frames.clone() };
+            let link = Link::new(Box::new(wire), Arc::new(LinkState::new(16, 1 << 20)));
+            let (longest, began) = (Duration::from_millis(if leaves { 60_000 } else { 300 }), entropy::instant());
+            let write = |ticket| ClientMessage::Request { ticket, request: Request::new(Key::new("k"), Op::Delete) };
+            let result = link.call(write, WaitLimits { longest, failover: Failover::AfterLease }).await;
+            assert_eq!(matches!(result, Err(CallFailure::Lapsed(_))), leaves, "{version} {is_live}");
+            let sent = frames.lock().unwrap()[0].clone();
+            match codec::decode_v7::<ClientMessageV7>(&sent, 1 << 20) {
+                Ok(ClientMessageV7::Leased { lease_us, .. }) => {
+                    assert!(began.elapsed() > Duration::from_micros(lease_us))
+                }
+                _ => assert_eq!(version, 8),
+            }
+        }
     }
 
     #[tokio::test]

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::data::op::Response;
 use crate::data::terms::{Proof, TermsError};
 use crate::ring::record::{OUTCOMES_VERSION, PROVENANCE_VERSION, SNAPSHOTS_VERSION};
-use crate::wire::client::{ClientMessage, ClientMessageV7, ClientTerms, ServerMessage, ServerMessageV7};
+use crate::wire::client::{ClientMessage, ClientMessageV7, ClientTerms, Fitness, ServerMessage, ServerMessageV7};
 use crate::wire::codec::{self, DecodeError};
 
 /// A message for a node. A request with terms, even the default ones, asks for a proof.
@@ -20,6 +20,8 @@ pub(crate) struct Outgoing {
 pub(crate) struct Received {
     pub message: ServerMessage,
     pub proof: Option<Box<Proof>>,
+    /// Comes with a layout, from protocol version 9.
+    pub fitness: Option<Box<Fitness>>,
 }
 
 impl From<ClientMessage> for Outgoing {
@@ -50,6 +52,9 @@ impl Outgoing {
             (ClientMessage::Request { ticket, request }, Some(terms)) if version >= SNAPSHOTS_VERSION => {
                 Some(codec::encode_v7(&ClientMessageV7::Request { ticket, request, terms }))
             }
+            (ClientMessage::Layout { ticket }, _) if version >= PROVENANCE_VERSION => {
+                Some(codec::encode_v7(&ClientMessageV7::Layout { ticket }))
+            }
             (_, Some(terms)) if terms.asks_for_guarantee() => None,
             (message, _) => Some(codec::encode(&message)),
         }
@@ -59,24 +64,27 @@ impl Outgoing {
 impl Received {
     pub fn decode(frame: &[u8], limit: usize) -> Result<Self, DecodeError> {
         if !codec::is_v7(frame) {
-            return Ok(Self { message: codec::decode(frame, limit)?, proof: None });
+            return Ok(Self { message: codec::decode(frame, limit)?, proof: None, fitness: None });
         }
         let (message, proof) = match codec::decode_v7(frame, limit)? {
             ServerMessageV7::Response { ticket, response, proof } => {
                 (ServerMessage::Response { ticket, response }, proof)
             }
+            ServerMessageV7::WithFitness { message, fitness } => {
+                return Ok(Self { message: *message, proof: None, fitness: Some(Box::new(fitness)) });
+            }
             ServerMessageV7::WithPolicy { message, proof, policy } => {
                 (*message, Proof { policy: Some(Arc::new(policy)), ..proof })
             }
         };
-        Ok(Self { message, proof: Some(Box::new(proof)) })
+        Ok(Self { message, proof: Some(Box::new(proof)), fitness: None })
     }
 
     /// Returns the refusal that an upgraded node gives while its cluster still has nodes of an earlier release.
     pub fn not_finalized(ticket: u64) -> Self {
         let response = Response { result: Err(TermsError::NotFinalized.into()), receipt: Default::default() };
         let proof = Proof { error: Some(TermsError::NotFinalized), ..Proof::default() };
-        Self { message: ServerMessage::Response { ticket, response }, proof: Some(Box::new(proof)) }
+        Self { message: ServerMessage::Response { ticket, response }, proof: Some(Box::new(proof)), fitness: None }
     }
 }
 

@@ -1,8 +1,7 @@
 //! The connection pool: one link per node, dialled on demand, and the health of each node.
 //!
-//! Concurrent callers share one dial and its result. A node that is unreachable or does not answer is avoided for a
-//! backoff period that doubles with each failure. When the period ends, one request probes the node while the others
-//! keep avoiding it.
+//! Concurrent callers share one dial and its result. A node that is unreachable or does not answer is avoided until it
+//! answers again. Layout requests probe it, after a backoff that doubles with each failure.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,10 +16,12 @@ use super::routing::backoff;
 use crate::data::id::NodeId;
 use crate::net::entropy;
 use crate::net::task;
+use crate::wire::client::Fitness;
 
-const AVOID_BASE: Duration = Duration::from_millis(250);
-const AVOID_MAX: Duration = Duration::from_secs(5);
-/// The time for which a node that cannot reach other owners is avoided before one request probes it again.
+/// The interval between the probes of a node that answers them, and the first backoff for one that does not.
+const PROBE_GAP: Duration = Duration::from_millis(250);
+const PROBE_GAP_MAX: Duration = Duration::from_secs(2);
+/// The time for which a node that cannot reach other owners is avoided, unless a probe prolongs it. One request then tests it.
 const ISOLATED_AVOID: Duration = Duration::from_millis(500);
 /// Once a node has been marked [`Isolated`] for this long, a successful request clears the mark even if no majority of
 /// the owners took part. If the node was marked for a wrong clock, that request must be a write.
@@ -49,12 +50,27 @@ struct Slot {
     state: State,
     failures: u32,
     failed_at: Option<Instant>,
-    avoided_until: Option<Instant>,
+    /// The earliest time of the next probe.
+    probe_at: Option<Instant>,
+    yields: bool,
     answered_at: Option<Instant>,
     isolated: Option<Isolated>,
 }
 
 impl Slot {
+    fn needs_probe(&self, now: Instant) -> bool {
+        let is_isolated = self.isolated.as_ref().is_some_and(|isolated| !isolated.by_clock && now < isolated.until);
+        let is_unfit =
+            self.failures > 0 || self.yields || is_isolated && self.link().is_some_and(|link| link.has_leases());
+        is_unfit && self.probe_at.is_none_or(|at| at <= now)
+    }
+
+    fn isolate(&mut self, by_clock: bool, now: Instant) {
+        let until = now + ISOLATED_AVOID;
+        let isolated = self.isolated.get_or_insert(Isolated { since: now, by_clock, until });
+        (isolated.by_clock, isolated.until) = (by_clock, until);
+    }
+
     fn link(&self) -> Option<&Arc<Link>> {
         match &self.state {
             State::Open(link) if !link.is_over() => Some(link),
@@ -76,8 +92,10 @@ struct Isolated {
 /// A node's health, as this client has recently observed it.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct NodeHealth {
-    /// The node failed and is in its backoff period.
+    /// The node has failed, and has not answered since.
     pub avoided: bool,
+    /// The node is catching up, stopping or slow.
+    pub yields: bool,
     /// The node replied recently.
     pub answers: bool,
     /// The node replies but is partitioned from other owners or out of service.
@@ -170,31 +188,43 @@ impl Pool {
         let Some(slot) = slots.get(&node) else { return NodeHealth::default() };
         let isolated = slot.isolated.as_ref().filter(|isolated| now < isolated.until);
         NodeHealth {
-            avoided: slot.avoided_until.is_some_and(|until| now < until),
+            avoided: slot.failures > 0,
+            yields: slot.yields,
             answers: slot.answered_at.is_some_and(|answered| now < answered + ANSWER_HOLDS),
             isolated: isolated.is_some_and(|isolated| !isolated.by_clock),
             clock_is_wrong: isolated.is_some_and(|isolated| isolated.by_clock),
         }
     }
 
-    /// Records the start of an attempt at `node`. If the node has not replied since it last failed, this attempt tests
-    /// whether it is back, and other requests avoid the node for `time_limit`, up to [`AVOID_MAX`].
-    pub fn handle_try(&self, node: NodeId, now: Instant, time_limit: Duration) {
-        if let Some(slot) = self.lock().get_mut(&node)
-            && slot.failures > 0
-        {
-            slot.avoided_until = Some(now + time_limit.min(AVOID_MAX));
+    /// Returns the nodes to probe now. None of them is due again while its probe may still take `time_limit`.
+    pub fn take_due_probes(&self, now: Instant, time_limit: Duration) -> Vec<NodeId> {
+        let mut due = Vec::new();
+        for (node, slot) in self.lock().iter_mut().filter(|(_, slot)| slot.needs_probe(now)) {
+            slot.probe_at = Some(now + time_limit.min(PROBE_GAP_MAX));
+            due.push(*node);
         }
+        due
     }
 
     /// Records that `node` replied, whether with a result or an error.
-    pub fn handle_answer(&self, node: NodeId, now: Instant) {
-        if let Some(slot) = self.lock().get_mut(&node) {
-            slot.answered_at = Some(now);
-            if slot.failures > 0 {
-                slot.failures = 0;
-                slot.avoided_until = None;
+    pub fn handle_answer(&self, node: NodeId, fitness: Option<&Fitness>, now: Instant) {
+        let mut slots = self.lock();
+        let Some(slot) = slots.get_mut(&node) else { return };
+        slot.answered_at = Some(now);
+        let has_failed = std::mem::take(&mut slot.failures) > 0 || slot.isolated.is_some();
+        let Some(Fitness { serves, yielding }) = fitness else { return };
+        slot.probe_at = Some(now + PROBE_GAP);
+        if *serves {
+            for other in yielding {
+                slots.entry(*other).or_default();
             }
+            slots.iter_mut().for_each(|(other, slot)| slot.yields = yielding.contains(other));
+            return;
+        }
+        slot.yields = yielding.contains(&node);
+        // A node without a majority stays in use for as long as it meets this client's levels.
+        if has_failed {
+            slot.isolate(false, now);
         }
     }
 
@@ -222,9 +252,7 @@ impl Pool {
     /// clock.
     pub fn handle_isolated(&self, node: NodeId, by_clock: bool, now: Instant) {
         if let Some(slot) = self.lock().get_mut(&node) {
-            let until = now + ISOLATED_AVOID;
-            let isolated = slot.isolated.get_or_insert(Isolated { since: now, by_clock, until });
-            (isolated.by_clock, isolated.until) = (by_clock, until);
+            slot.isolate(by_clock, now);
         }
     }
 
@@ -240,8 +268,8 @@ impl Pool {
         slot.failed_at = Some(now);
         slot.answered_at = None;
         slot.failures = slot.failures.saturating_add(1);
-        let pause = AVOID_BASE / 2 + backoff(slot.failures, AVOID_BASE, AVOID_MAX, entropy::random_u64());
-        slot.avoided_until = Some(now + pause);
+        let pause = PROBE_GAP / 2 + backoff(slot.failures, PROBE_GAP, PROBE_GAP_MAX, entropy::random_u64());
+        slot.probe_at = Some(now + pause);
     }
 
     /// Returns true once the pool has been closed.
@@ -297,6 +325,24 @@ mod tests {
         }
 
         fn close(&self) {}
+    }
+
+    #[test]
+    fn a_restarted_node_gets_its_share_only_once_it_has_caught_up() {
+        let options = PoolOptions { in_flight_max: 1, frame_bytes_max: 1_024, dial_timeout: PROBE_GAP };
+        let (pool, node, began) = (Pool::new(Arc::new(SlowLookup), options), NodeId(1), entropy::instant());
+        pool.handle_failure(node, began, began);
+        let mut now = began + Duration::from_secs(60);
+        assert!(pool.health(node, now).avoided, "only an answer ends that");
+        for (serves, yields) in [(false, true), (true, true), (true, false)] {
+            assert_eq!(pool.take_due_probes(now, PROBE_GAP), [node]);
+            assert!(pool.take_due_probes(now, PROBE_GAP).is_empty(), "one probe at a time");
+            pool.handle_answer(node, Some(&Fitness { serves, yielding: Vec::from_iter(yields.then_some(node)) }), now);
+            let health = pool.health(node, now);
+            assert_eq!((health.avoided, health.isolated, health.yields), (false, !serves, yields));
+            now += ISOLATED_AVOID;
+        }
+        assert!(pool.take_due_probes(now, PROBE_GAP).is_empty());
     }
 
     #[tokio::test]

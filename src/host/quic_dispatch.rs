@@ -16,7 +16,7 @@ use crate::host::gossip::{GossipInput, GossipSender};
 use crate::host::handle::{Handle, WeakHandle};
 use crate::host::inbox::{Arrival, PeerMessages};
 use crate::host::peers::Inbound;
-use crate::host::reply::{ScanReplyTo, send_to_client, send_with_policy};
+use crate::host::reply::{ScanReplyTo, send_to_client, send_with_fitness, send_with_policy};
 #[doc(hidden)]
 pub use crate::host::shared::TrafficCounts;
 use crate::net::link::{CloseCode, Link};
@@ -123,11 +123,8 @@ impl QuicDispatcher {
                 AdminFrame::Reply { .. } => return Err("the frame is a reply, not a request".to_owned()),
             }
         } else if codec::is_v7(frame) && link.peer().role() == Role::Client {
-            handle_message_v7(
-                handle,
-                link,
-                codec::decode_v7(frame, self.frame_bytes_max).map_err(|error| error.to_string())?,
-            );
+            let message = codec::decode_v7(frame, self.frame_bytes_max).map_err(|error| error.to_string())?;
+            handle_message_v7(handle, link, message, self.frame_bytes_max)?;
         } else if link.peer().role() == Role::Client {
             let message = codec::decode(frame, self.frame_bytes_max).map_err(|error| error.to_string())?;
             if access::admit(handle.access(), link, &message) {
@@ -186,11 +183,7 @@ impl QuicDispatcher {
                     }
                 });
             }
-            ClientMessage::Layout { ticket } => {
-                let view = handle.view();
-                let up = view.layout.members.iter().map(|member| view.is_up(member.id)).collect();
-                send_to_client(link, &ServerMessage::Layout { ticket, layout: (*view.layout).clone(), up });
-            }
+            ClientMessage::Layout { ticket } => send_to_client(link, &layout_reply(handle, ticket)),
         }
     }
 }
@@ -309,23 +302,53 @@ impl<'a> Sorted<'a> {
 #[doc(hidden)]
 pub use QuicDispatcher as Reception;
 
-fn handle_message_v7(handle: &Handle, link: &Link, message: ClientMessageV7) {
+fn layout_reply(handle: &Handle, ticket: u64) -> ServerMessage {
+    let view = handle.view();
+    let up = view.layout.members.iter().map(|member| view.is_up(member.id)).collect();
+    ServerMessage::Layout { ticket, layout: (*view.layout).clone(), up }
+}
+
+/// Handles a client's message of at most `bytes_max` bytes. Returns the reason if it is not acceptable.
+fn handle_message_v7(handle: &Handle, link: &Link, message: ClientMessageV7, bytes_max: usize) -> Result<(), String> {
+    const NO_REQUEST: &str = "only a request can have a lease";
+    let (message, lease_us) = match message {
+        ClientMessageV7::Leased { lease_us, frame } if codec::is_v7(&frame) => {
+            (codec::decode_v7::<ClientMessageV7>(&frame, bytes_max).map_err(|error| error.to_string())?, Some(lease_us))
+        }
+        ClientMessageV7::Leased { lease_us, frame } => {
+            let message: ClientMessage = codec::decode(&frame, bytes_max).map_err(|error| error.to_string())?;
+            if access::admit(handle.access(), link, &message) {
+                let ClientMessage::Request { ticket, request } = message else { return Err(NO_REQUEST.to_owned()) };
+                handle.submit_native(request, (None, None), link.clone(), ticket, Some(lease_us));
+            }
+            return Ok(());
+        }
+        message => (message, None),
+    };
     let (ticket, request, terms, own) = match message {
         ClientMessageV7::Request { ticket, request, terms } => (ticket, request, terms, None),
         ClientMessageV7::RequestWithChoices { ticket, request, terms, own } => (ticket, request, terms, Some(own)),
-        ClientMessageV7::Where { ticket, key } => {
+        ClientMessageV7::Where { ticket, key } if lease_us.is_none() => {
             if access::admit(handle.access(), link, &ClientMessage::Where { ticket, key: key.clone() }) {
                 let message = ServerMessage::Where { ticket, whereabouts: handle.whereabouts(&key) };
                 send_with_policy(link, message, handle.as_member().policy_of(&key));
             }
-            return;
+            return Ok(());
         }
+        ClientMessageV7::Layout { ticket } if lease_us.is_none() => {
+            if access::admit(handle.access(), link, &ClientMessage::Layout { ticket }) {
+                send_with_fitness(link, layout_reply(handle, ticket), handle.fitness());
+            }
+            return Ok(());
+        }
+        _ => return Err(NO_REQUEST.to_owned()),
     };
     if access::admit_terms(handle.access(), link, ticket, &request, &terms) {
         // A client that only names its options asks for no proof.
         let terms = if own.is_some() { Terms::from(terms).unless_default() } else { Some(Box::new(terms.into())) };
-        handle.submit_native(request, (terms, own), link.clone(), ticket);
+        handle.submit_native(request, (terms, own), link.clone(), ticket, lease_us);
     }
+    Ok(())
 }
 
 #[cfg(test)]

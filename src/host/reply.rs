@@ -17,7 +17,7 @@ use crate::data::terms::{Proof, Terms, UnitAction};
 use crate::net::link::{Link, SendError};
 use crate::node::coordinator::AWAITED_US;
 use crate::ring::record::{OUTCOMES_VERSION, SNAPSHOTS_VERSION};
-use crate::wire::client::{ServerMessage, ServerMessageV7};
+use crate::wire::client::{Fitness, ServerMessage, ServerMessageV7};
 use crate::wire::codec;
 use crate::wire::frame::{Class, FrameError};
 use crate::wire::trace::TraceContext;
@@ -309,6 +309,16 @@ impl ReplyTo {
         }
     }
 
+    /// The monotonic time at which the lease of a native client's write ends, if it has one.
+    #[inline]
+    pub(super) fn lease_until_us(&self) -> Option<u64> {
+        match self {
+            ReplyTo::Door { .. } => None,
+            ReplyTo::Native { under_way, .. } => under_way.lease_until_us.map(u64::from),
+            ReplyTo::Delete { reply, .. } => reply.lease_until_us(),
+        }
+    }
+
     /// See [`Answered::trace`].
     pub(super) fn trace(&self) -> Option<TraceContext> {
         match self {
@@ -417,6 +427,13 @@ pub(super) fn send_with_policy(link: &Link, message: ServerMessage, policy: Opti
     let Some(policy) = policy else { return send_to_client(link, &message) };
     // The error has already been logged.
     let _ = try_send_to_client(link, &frame_with_policy(message, Proof::default(), &policy));
+}
+
+/// Like [`send_to_client`], for a client of protocol 9 that has asked for this node's fitness too.
+pub(super) fn send_with_fitness(link: &Link, message: ServerMessage, fitness: Fitness) {
+    let message = ServerMessageV7::WithFitness { message: Box::new(message), fitness };
+    // The error has already been logged.
+    let _ = try_send_to_client(link, &codec::encode_v7(&message));
 }
 
 fn frame_with_policy(message: ServerMessage, proof: Proof, policy: &KeyPolicy) -> Bytes {

@@ -29,7 +29,7 @@ impl RequestMetrics {
     /// Counts a request that arrived at the monotonic time `since_us` as in flight until the returned guard is dropped.
     pub fn begin(self: &Arc<Self>, since_us: u64) -> InFlight {
         self.under_way.fetch_add(1, Ordering::Relaxed);
-        InFlight { requests: self.clone(), since_us, native: None }
+        InFlight { requests: self.clone(), since_us, native: None, lease_until_us: None }
     }
 
     pub fn under_way(&self) -> usize {
@@ -89,6 +89,8 @@ pub struct InFlight {
     pub(super) since_us: u64,
     /// Set for the request of a native client, which has no frontend to observe it.
     pub(super) native: Option<Box<NativeObservation>>,
+    /// The monotonic time after which a native client may send this write to another node.
+    pub(super) lease_until_us: Option<std::num::NonZeroU64>,
 }
 
 impl InFlight {

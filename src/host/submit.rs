@@ -118,6 +118,10 @@ pub(super) fn answer_delete(
     if !needs_pages(&response) {
         return requester.answer(response, proof, now_us);
     }
+    // The pages would outlast a lease, so the client must ask again without one.
+    if requester.reply.lease_until_us().is_some() {
+        return requester.refuse(RequestError::lease_ended(), now_us);
+    }
     let until_us = requester.reply.until_us(delete.timeout_us);
     tokio::spawn(async move {
         let terms = requester.terms.as_deref().cloned().unwrap_or_default();

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::data::choices::{Choices, KeyPolicy};
+use crate::data::id::NodeId;
 use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::data::terms::{Proof, Terms};
 use crate::data::token::SessionToken;
@@ -117,6 +118,24 @@ pub(crate) enum ClientMessageV7 {
         ticket: u64,
         key: Key,
     },
+    /// The encoded message of a write that the node may create only within `lease_us` of its sending. This and the following
+    /// variant need a client link of version 9.
+    Leased {
+        lease_us: u64,
+        frame: Bytes,
+    },
+    /// Like [`ClientMessage::Layout`], and also asks for the node's [`Fitness`].
+    Layout {
+        ticket: u64,
+    },
+}
+
+/// A node's advice about where to send requests.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Fitness {
+    /// False while the node refuses all requests, or reaches no majority of the members.
+    pub serves: bool,
+    pub yielding: Vec<NodeId>,
 }
 
 /// A node's reply to a [`ClientMessageV7`]. A response without a proof may also be a [`ServerMessage::Response`].
@@ -132,5 +151,10 @@ pub(crate) enum ServerMessageV7 {
         message: Box<ServerMessage>,
         proof: Proof,
         policy: KeyPolicy,
+    },
+    /// Answers [`ClientMessageV7::Layout`].
+    WithFitness {
+        message: Box<ServerMessage>,
+        fitness: Fitness,
     },
 }

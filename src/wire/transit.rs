@@ -38,6 +38,34 @@ pub(crate) fn sent_ms(ticket: u64) -> Option<u64> {
     (ticket >> (TIME_BITS + SEQUENCE_BITS) == MARKER).then_some((ticket >> SEQUENCE_BITS) % (1 << TIME_BITS))
 }
 
+/// The times by which a client may leave a silent node before the deadline of a write.
+///
+/// The node creates the write only within the lease. The client checks for packets once per step, and stays for at least
+/// [`ClientLease::STEPS`] of them. The lease is half a step shorter, because the node underestimates the transit delay.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClientLease {
+    step_us: u64,
+}
+
+impl ClientLease {
+    pub(crate) const STEPS: u32 = 4;
+    pub(crate) const STEP_US_MIN: u64 = 25_000;
+
+    /// Returns the lease for a link with this round trip, whose slowest recent reply took `slowest_us`.
+    pub(crate) fn new(round_trip_us: u64, slowest_us: u64) -> Self {
+        Self { step_us: (Self::STEP_US_MIN + round_trip_us).max(slowest_us / 3) }
+    }
+
+    pub(crate) fn lease_us(self) -> u64 {
+        self.wait_us() - self.step_us / 2
+    }
+
+    /// Returns the time after which the client may send the write to another node.
+    pub(crate) fn wait_us(self) -> u64 {
+        self.step_us * u64::from(Self::STEPS)
+    }
+}
+
 /// Estimates the transit delay of the requests on one client link.
 ///
 /// The estimate errs on the low side, by the path's minimum latency plus the drift allowance since the last undelayed

@@ -26,18 +26,21 @@ pub(super) struct FailedAttempt {
     pub sent: bool,
     /// The pending reply, if it may still arrive.
     pub late: Option<LateReply>,
+    /// True if only its lease has ended the attempt.
+    pub has_lapsed: bool,
 }
 
 impl FailedAttempt {
     /// Describes an attempt that got no reply. `last` is the reason.
     pub fn unanswered(last: String, sent: bool) -> Self {
-        Self { last, refused: None, node_failed: true, sent, late: None }
+        Self { last, refused: None, node_failed: true, sent, late: None, has_lapsed: false }
     }
 
     /// Describes an attempt that a node, or the client itself, refused.
     pub fn refused(error: RequestError, receipt: Receipt) -> Self {
         let (node_failed, sent) = (is_about_the_node(&error), error.outcome() == Outcome::Unknown);
-        Self { last: error.to_string(), refused: Some((error, receipt)), node_failed, sent, late: None }
+        let has_lapsed = error == RequestError::lease_ended();
+        Self { last: error.to_string(), refused: Some((error, receipt)), node_failed, sent, late: None, has_lapsed }
     }
 
     /// Returns the error of a call that ends with this attempt.
@@ -59,7 +62,6 @@ impl Calls {
         limits: WaitLimits,
     ) -> Result<Received, FailedAttempt> {
         let (began, longest) = (entropy::instant(), limits.longest);
-        self.pool.handle_try(member.id, began, longest);
         let failed = |last: String, sent: bool| {
             self.pool.handle_failure(member.id, began, entropy::instant());
             FailedAttempt::unanswered(last, sent)
@@ -73,13 +75,17 @@ impl Calls {
         let limits = WaitLimits { longest: left, ..limits };
         match link.call(|ticket| build_message(ticket, left - left / RETURN_SHARES), limits).await {
             Ok(message) => {
-                self.pool.handle_answer(member.id, entropy::instant());
+                self.pool.handle_answer(member.id, message.fitness.as_deref(), entropy::instant());
                 Ok(message)
             }
             Err(CallFailure::Silent(late)) => {
                 let waited = entropy::instant() - began;
                 let last = format!("{} did not answer within {} ms", member.name, waited.as_millis());
                 Err(FailedAttempt { late: Some(late), ..failed(last, true) })
+            }
+            Err(CallFailure::Lapsed(late)) => {
+                let last = format!("{} has stopped sending packets", member.name);
+                Err(FailedAttempt { late: Some(late), has_lapsed: true, ..failed(last, true) })
             }
             Err(CallFailure::Stuck(late)) => {
                 self.pool.handle_isolated(member.id, false, entropy::instant());

@@ -79,6 +79,24 @@ impl Calls {
         });
     }
 
+    /// Sends a layout request to each member whose recovery is due for a check, so that no call has to find that out.
+    pub(super) fn probe_members(self: &Arc<Self>) {
+        let limits = WaitLimits::alone(self.options.dial_timeout.max(self.options.first_try_timeout));
+        for node in self.pool.take_due_probes(entropy::instant(), limits.longest) {
+            let Some(member) = self.map().layout.member(node).cloned() else { continue };
+            let calls = self.clone();
+            task::spawn(async move {
+                // A node that is cut off would report all others as down.
+                if let Ok(reply) = calls.ask_member(&member, layout_request, limits).await
+                    && reply.fitness.is_some_and(|fitness| fitness.serves)
+                    && let ServerMessage::Layout { layout, up, .. } = reply.message
+                {
+                    let _ = calls.learn(layout, up);
+                }
+            });
+        }
+    }
+
     /// Fetches the layout from up to three members, healthiest first, and then from the seeds.
     pub async fn refresh(self: &Arc<Self>) -> Result<Arc<ClusterMap>, String> {
         let map = self.map();
@@ -142,6 +160,8 @@ impl Calls {
         let partition = partition.filter(|partition| partition.0 < map.layout.partitions);
         let hop = |(at, member): (usize, &Member)| {
             let health = self.pool.health(member.id, now);
+            // A node that yields ranks like one that does not own the key, so it still precedes those of other zones.
+            let partition = partition.filter(|_| !health.yields);
             Hop {
                 owner: partition.and_then(|partition| map.view.owners(partition).position(|owner| owner == member.id)),
                 far: self.options.zone.as_ref().is_some_and(|zone| *zone != member.zone),
@@ -217,8 +237,6 @@ async fn ask_seed(pool: &Arc<Pool>, seed: &str, timeout: Duration) -> Result<Clu
         Ok(ServerMessage::Layout { layout, up, .. }) => ClusterMap::new(layout, up),
         Ok(other) => Err(unexpected("a layout", &other).to_string()),
         Err(CallFailure::Broken { why, .. }) => Err(why),
-        Err(CallFailure::Full | CallFailure::Silent(_) | CallFailure::Stuck(_) | CallFailure::TooLarge { .. }) => {
-            Err("no answer".into())
-        }
+        Err(_) => Err("no answer".into()),
     }
 }

@@ -125,6 +125,7 @@ impl Calls {
         }
         let mut tries = Attempts::begin(self, timeout, mutation);
         tries.sent_before = mutation && !request.fresh;
+        tries.may_lease = mutation && request.rerun() != Rerun::Irreversible;
         tries.payload_bytes = request.op.payload_bytes();
         loop {
             let key = request.key.clone();

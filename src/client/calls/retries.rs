@@ -11,7 +11,7 @@ use super::attempt::FailedAttempt;
 use super::layout::{Subject, layout_request};
 use super::time::is_within_window;
 use crate::client::error::ClientError;
-use crate::client::link::{LateReply, WaitLimits, late_reply};
+use crate::client::link::{Failover, LateReply, WaitLimits, late_reply};
 use crate::client::messages::{Outgoing, Received};
 use crate::client::routing;
 use crate::data::consistency::Receipt;
@@ -29,6 +29,9 @@ const REFRESH_GAP: Duration = Duration::from_millis(300);
 /// A shorter [`REFRESH_GAP`], used when a node reports being out of service: it may have left the layout and be about
 /// to stop.
 const REFRESH_GAP_AFTER_LEAVING: Duration = Duration::from_millis(20);
+/// After a reply that took its coordinator this long, a refresh at the following interval finds out whether that node yields.
+const SLOW_REPLY_US: u64 = 50_000;
+const REFRESH_GAP_WHILE_SLOW: Duration = Duration::from_millis(500);
 /// If every healthy node reports too few reachable replicas, a call gives up after its timeout divided by this number.
 const UNAVAILABLE_SHARES: u32 = 4;
 
@@ -38,6 +41,8 @@ pub(super) struct Attempts<'a> {
     began: Instant,
     timeout: Duration,
     mutation: bool,
+    /// True for a write that may be repeated after an attempt with an unknown outcome.
+    pub may_lease: bool,
     failures: BTreeMap<NodeId, u32>,
     spread: u64,
     pub attempts: u32,
@@ -66,11 +71,13 @@ impl<'a> Attempts<'a> {
     pub(super) fn begin(calls: &'a Arc<Calls>, timeout: Duration, mutation: bool) -> Self {
         calls.budget().handle_first_try();
         calls.refresh_when_older(calls.options.layout_age_max);
+        calls.probe_members();
         Self {
             calls,
             began: entropy::instant(),
             timeout,
             mutation,
+            may_lease: false,
             failures: BTreeMap::new(),
             spread: entropy::random_u64(),
             attempts: 0,
@@ -107,10 +114,13 @@ impl<'a> Attempts<'a> {
         let others = routing::others_to_try(&hops, Some(chosen));
         let first = self.calls.options.first_try_timeout;
         let longest = routing::allowance(self.attempts, first, self.payload_bytes, self.left(), others);
-        // A write always waits for its full allowance. Nodes rely on the client not retrying it elsewhere before its
-        // deadline: after a reply from there, the client could issue a later write that this attempt would then
-        // overwrite.
-        let limits = WaitLimits { longest, others: others > 0 && !self.mutation };
+        let failover = match self.mutation {
+            false if others > 0 => Failover::AnyTime,
+            // A retry has no lease, so that a write that needs longer than a lease still succeeds.
+            true if others > 0 && self.may_lease && self.attempts == 0 => Failover::AfterLease,
+            _ => Failover::Never,
+        };
+        let limits = WaitLimits { longest, failover };
         self.attempts += 1;
         self.asked = Some(member.id);
         self.calls.pool.handle_probe(member.id, self.mutation, entropy::instant(), longest);
@@ -144,6 +154,9 @@ impl<'a> Attempts<'a> {
                 Some(routing::is_out_of_service(error, &member.name))
             }
             Ok(ServerMessage::Response { response: Response { receipt, .. }, .. }) => {
+                if receipt.took_us >= SLOW_REPLY_US {
+                    self.calls.refresh_when_older(REFRESH_GAP_WHILE_SLOW);
+                }
                 let reached = routing::is_most(receipt.acks.len(), replicas);
                 pool.handle_done(member.id, self.mutation, reached, now);
                 None
@@ -173,7 +186,7 @@ impl<'a> Attempts<'a> {
         limits: WaitLimits,
     ) -> Result<Received, FailedAttempt> {
         let began = entropy::instant();
-        let brief = WaitLimits { longest: limits.longest.min(self.calls.options.first_try_timeout / 2), ..limits };
+        let brief = WaitLimits::alone(limits.longest.min(self.calls.options.first_try_timeout / 2));
         match self.calls.ask_member(member, layout_request, brief).await.map(|reply| reply.message) {
             Ok(ServerMessage::Layout { layout, up, .. }) => {
                 // An invalid layout still shows that the node is reachable.
@@ -238,6 +251,10 @@ impl<'a> Attempts<'a> {
             && (matches!(error, RequestError::Unavailable { .. }) || !self.is_unavailable())
         {
             self.refusal = failure.refused.clone();
+        }
+        // One stall ends the leases of all calls in flight. That must not use up the budget, and happens once per call.
+        if failure.has_lapsed && self.attempts == 1 && !self.left().is_zero() {
+            return Ok(());
         }
         let pause = routing::backoff(self.attempts, BACKOFF_BASE, BACKOFF_CAP, entropy::random_u64());
         let Some(pause) = self.backoff_if_useful(pause).filter(|pause| *pause < self.left()) else {

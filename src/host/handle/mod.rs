@@ -2,6 +2,7 @@
 
 pub(crate) mod broadcast;
 mod calls;
+mod fitness;
 mod http;
 mod interest;
 mod interpreters;
@@ -14,6 +15,7 @@ pub(crate) mod relay;
 mod scans;
 mod status;
 
+use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, Weak};
 
@@ -251,7 +253,7 @@ impl Handle {
 
     /// Runs a native client's request and sends the response on `link`.
     pub fn submit_to(&self, request: Request, link: Link, ticket: u64) {
-        self.submit_native(request, (None, None), link, ticket);
+        self.submit_native(request, (None, None), link, ticket, None);
     }
 
     /// Like [`Handle::submit_to`]. The response to a request with terms includes its proof. If the client does not say which
@@ -262,6 +264,7 @@ impl Handle {
         (mut terms, own): (Option<Box<Terms>>, Option<Choices>),
         link: Link,
         ticket: u64,
+        lease_us: Option<u64>,
     ) {
         if self.as_member().has_policies() || own.is_some_and(|own| own.fallback.value().is_some()) {
             let own = own.unwrap_or_else(|| Choices::implied(request.consistency));
@@ -270,10 +273,14 @@ impl Handle {
             terms = completed.unless_default().or(terms);
         }
         let lane = self.lane_of(&request.key);
-        let expired = self.deduct_transit(&mut request, link.transit_delay_us(ticket));
-        let refusal = expired.or_else(|| self.refusal(lane)).or_else(|| self.slow_reader_error(&link));
+        // Read first, so that a stall between the two readings shortens the lease.
         let now_us = clock::mono_us();
+        let delay_us = link.transit_delay_us(ticket);
+        let expired = self.deduct_transit(&mut request, delay_us);
+        let refusal = expired.or_else(|| self.refusal(lane)).or_else(|| self.slow_reader_error(&link));
         let mut under_way = lane.requests.begin(now_us);
+        under_way.lease_until_us =
+            lease_us.and_then(|us| NonZeroU64::new(now_us.saturating_add(us).saturating_sub(delay_us).max(1)));
         let promise = Promise::of(terms.as_deref(), || self.as_member().is_serial(&request.key));
         under_way.native = Some(NativeObservation::begin(self.telemetry(), &request, promise, now_us));
         let reply = ReplyTo::Native { link, ticket, under_way };

@@ -42,7 +42,7 @@ use crate::wire::carriers::op::finish_delete;
 use crate::wire::carriers::scan::ScanMode;
 use crate::wire::carriers::scope::{Summary, Window};
 use crate::wire::carriers::stretch::{Outline, Stretch};
-use crate::wire::client::{ServerMessage, ServerMessageV7};
+use crate::wire::client::{ClientMessageV7, Fitness, ServerMessage, ServerMessageV7};
 use crate::wire::codec;
 use crate::wire::control::{Ballot, ControlBody, HandoverBody, RoundResult};
 use crate::wire::flush::{FlushNews, FlushRecord, PauseRequest};
@@ -451,6 +451,14 @@ fn successors() -> String {
         + &pin("AdminReply", [AdminReply::Successor(Some(succession))])
 }
 
+fn client_failover() -> String {
+    let page = Ok(crate::data::op::ScanPage { keys: Vec::new(), next: None });
+    let message = Box::new(ServerMessage::ScanPage { ticket: 7, page });
+    let fitness = Fitness { serves: true, yielding: vec![NodeId(3)] };
+    let requests = [ClientMessageV7::Leased { lease_us: 5, frame: "f".into() }, ClientMessageV7::Layout { ticket: 7 }];
+    pin("ClientMessageV7", requests) + &pin("ServerMessageV7", [ServerMessageV7::WithFitness { message, fitness }])
+}
+
 fn encrypted_backup() -> String {
     let step = BackupStep::BeginEncrypted { member: "n".into(), origin: 1, epoch: 2, key_id: "k".into() };
     pin("AdminRequest", [AdminRequest::Backup(BackupRequest::Step { id: "i".into(), step })])
@@ -468,6 +476,7 @@ fn the_samples_of_version_9_keep_their_encodings() {
         write_batch(),
         round(),
         forwarding(),
+        client_failover(),
         successors(),
         increments(),
         bundles(),
