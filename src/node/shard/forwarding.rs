@@ -55,6 +55,7 @@ impl Shard {
         let was_responsive = !coordinator.peers.is_unresponsive(node);
         coordinator.peers.give_up(node, now.mono_us);
         coordinator.note_closed_port(&cx, node);
+        self.serial.handle_link_down(node);
         if was_responsive { self.handle_unresponsive(now, node, overlay, out) } else { Ok(()) }
     }
 }
