@@ -91,7 +91,9 @@ impl Message {
 
     /// Returns true if the message passes on a client's request, which a link must not deliver twice.
     pub fn is_forward(&self) -> bool {
-        self.forwarded().is_some() || self.serial().is_some_and(SerialBody::is_forward)
+        self.forwarded().is_some()
+            || self.serial().is_some_and(SerialBody::is_forward)
+            || matches!(self.level(), Some(LevelBody::Forwarding(passed)) if passed.request().is_some())
     }
 
     /// Returns the request that the message passes on to a coordinator.

@@ -123,14 +123,13 @@ fn many_transactions_on_two_busy_keys_share_their_round_trips_through_any_node()
     for (driver, is_one_down) in [(0, false), (1, false), (2, false), (1, true)] {
         let mut cluster = Cluster::distant();
         cluster.isolate(is_one_down.then_some(2));
-        // The second wave has vouchers.
-        for (lengths, round_trips) in [(1..=50, if driver == 0 { 2 } else { 3 }), (51..=100, 2)] {
+        for lengths in [1..=50, 51..=100] {
             let (began_us, turn) = (cluster.now.mono_us, cluster.probed());
             let send = |length| (length, cluster.send_bundle(driver, turn, vec![("k", append()), (NEAR, append())]));
             for (length, ticket) in lengths.map(send).collect::<Vec<_>>() {
                 assert_eq!(cluster.verdict(ticket), replies([length; 2].map(Reply::Integer)));
             }
-            assert_eq!((cluster.now.mono_us - began_us) / ROUND_TRIP_US, round_trips);
+            assert_eq!((cluster.now.mono_us - began_us) / ROUND_TRIP_US, 2);
         }
     }
 }
@@ -188,12 +187,33 @@ fn a_bundle_is_not_sent_to_an_owner_that_may_have_failed() {
         let mut cluster = Cluster::new();
         cluster.nodes[1] = cluster.boot(ShardOptions { planted, ..ShardOptions::new(cluster.nodes[1].0) });
         cluster.wait(5);
-        cluster.cut.extend([(0, 1), (1, 0)]);
+        cluster.isolated = Some(0);
         cluster.tick(200);
         let ticket = cluster.send_bundle(1, Turn::Free { probe: None }, vec![("k", append())]);
         let verdict = cluster.answer(ticket).0.result.ok().and_then(|reply| Verdict::of(&reply));
         assert_eq!(verdict, (planted == InjectedBug::None).then_some(Verdict::Declined(Decline::OwnerUnheard)));
     }
+}
+
+#[test]
+fn a_bundle_runs_once_and_is_answered_if_its_link_is_cut() {
+    for cut in [(0, 1), (1, 0)] {
+        let mut cluster = Cluster { cut: [cut].into(), ..Cluster::new() };
+        assert_eq!(cluster.run_bundle(1, vec![("k", append())]), replies([Reply::Integer(1)]), "{cut:?}");
+        assert_eq!((cluster.run(0, "k", Op::Get), cluster.count("takeovers_total")), (text("x"), 0));
+    }
+}
+
+#[test]
+fn a_bundle_in_flight_ends_at_the_takeover_and_never_runs_later() {
+    let mut cluster = Cluster::new();
+    let began_us = cluster.now.mono_us;
+    cluster.stalled = Some((0, began_us + 700_000));
+    let ticket = cluster.send_bundle(1, cluster.probed(), vec![("k", append())]);
+    assert!(matches!(cluster.answer(ticket).0.result, Err(RequestError::Disconnected { mutation: true, .. })));
+    assert!((500_000..=600_000).contains(&(cluster.now.mono_us - began_us)));
+    cluster.wait(1);
+    assert_eq!(cluster.run(0, "k", Op::Get), Reply::Value(None));
 }
 
 #[test]

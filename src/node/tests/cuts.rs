@@ -146,7 +146,8 @@ fn a_pop_that_may_have_run_fails_and_the_next_ones_succeed() {
     ];
     for (add, pop) in queues {
         let mut cluster = Cluster::of(&["z"; 4], 1);
-        cluster.run(0, "k", add(names("job", 9)));
+        // The owner has just replied to this node, so the pop needs no probe.
+        cluster.run(3, "k", add(names("job", 9)));
         assert_eq!(cluster.run_twice(pop.clone()).result.unwrap_err().outcome(), Outcome::Unknown);
         for _ in 0..3 {
             cluster.run(3, "k", pop.clone());

@@ -3,7 +3,6 @@
 use super::{Cluster, put};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::op::{Op, Outcome, Reply, Request};
-use crate::data::rerun::Rerun;
 use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
 use crate::data::terms::Terms;
 
@@ -64,16 +63,6 @@ fn a_short_stall_of_the_first_owner_hands_out_no_job_twice() {
 fn after_a_long_stall_all_nodes_move_on_to_the_same_owner() {
     for (create, claim) in claims() {
         let mut cluster = Cluster { stalled: Some((0, u64::MAX)), ..zoned(&["a", "b", "c"], create) };
-        // Each node's first pop may have run at the silent owner.
-        for node in [1, 2] {
-            let request = cluster.request("k", claim.clone(), Consistency::default());
-            if request.rerun() == Rerun::Irreversible {
-                assert_eq!(
-                    cluster.call(node, request, Terms::default()).0.result.unwrap_err().outcome(),
-                    Outcome::Unknown
-                );
-            }
-        }
         assert_eq!(winners(&mut cluster, &[1, 2], &claim), 1, "{claim:?}");
     }
 }

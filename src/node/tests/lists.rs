@@ -137,7 +137,7 @@ fn a_request_that_is_forwarded_again_runs_once_and_keeps_its_reply() {
     let cases = [(pop(1), Reply::Members(values(0..1)), 1..5), (push(values(5..6)), Reply::Integer(6), 0..6)];
     for (op, reply, rest) in cases {
         let mut cluster = Cluster::of(&["z"; 4], 1);
-        cluster.list(0, push(values(0..5)));
+        cluster.list(3, push(values(0..5)));
         cluster.cut.insert((0, 3));
         let (response, _) = cluster.run_with(3, "k", op.into_op(), Terms::default());
         assert_eq!((response.result, response.receipt.duplicate), (Ok(reply), true));

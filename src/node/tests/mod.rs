@@ -13,6 +13,7 @@ mod failed_pops;
 mod fences;
 mod first_owner;
 mod flushes;
+mod forwarding;
 mod freshness;
 mod garbage;
 mod health;

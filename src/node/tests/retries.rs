@@ -83,6 +83,8 @@ fn a_node_that_retries_for_its_client_returns_the_first_reply() {
         let replies = [None, Some(1), Some(3)].map(|deaf| {
             let mut cluster = Cluster::of(&["z"; 4], 1);
             cluster.run(0, "k", create.clone());
+            // After this reply, even a pop is sent without a probe.
+            cluster.run(3, "k", Op::Exists);
             // The first owner applies the write, but its answer does not reach the node that has the client.
             cluster.cut.extend(deaf.map(|node| (0, node)));
             let response = cluster.run_with(deaf.unwrap_or(0), "k", op.clone(), Terms::default()).0;

@@ -112,7 +112,7 @@ fn a_retried_increment_that_outlives_its_first_attempt_counts_once() {
             cluster.run(0, "k", increment.clone());
             // Only the first owner learns of the TTL, which passes between the two attempts.
             cluster.cut.extend((1..4).map(|to| (0, to)));
-            let op = Op::SetDeadline { at_ms: Some(cluster.now.wall_ms + 200), condition: DeadlineCondition::Always };
+            let op = Op::SetDeadline { at_ms: Some(cluster.now.wall_ms + 50), condition: DeadlineCondition::Always };
             assert_eq!(cluster.at_level(0, op, Consistency::ONE).result, Ok(Reply::Bool(true)));
             assert_eq!(cluster.run_twice(increment.clone()).result, Ok(Reply::Integer(2)));
             cluster.wait(3);

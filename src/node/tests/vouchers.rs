@@ -145,6 +145,8 @@ fn an_early_reply_waits_for_its_write() {
 fn a_push_that_was_retried_elsewhere_does_not_run_again_at_a_stalled_owner_with_a_slow_clock() {
     for planted in [InjectedBug::None, InjectedBug::OldVouchersTrusted] {
         let mut cluster = Cluster::distant_with_bug(planted);
+        // A lease does not depend on the wall clock, so only an older cluster relies on the age of the voucher.
+        cluster.set_version(8);
         cluster.run(1, "k", push(&["a", "b", "c"]));
         // The first owner gets only the forwarded request, after its sender has given up on it.
         (cluster.repairs, cluster.stalled) = (false, Some((0, cluster.now.mono_us + 1_500_000)));
