@@ -188,7 +188,9 @@ impl Coordinator {
             let since_us = self.unreached_since_us(to).unwrap_or(now_us);
             (since_us + self.takeover_us(to)).min(last_chance_us(running).max(since_us + self.peers.patience_us(to)))
         } else {
-            (self.peers.owed_since_us(to).unwrap_or(now_us) + self.peers.patience_us(to)).min(running.attempt.until_us)
+            // The patience leaves time for a probe's answer. The renewal and the lag of the clock reading take one more round trip.
+            let span_us = self.peers.patience_us(to) + self.peers.round_trip_us(to);
+            (self.peers.owed_since_us(to).unwrap_or(now_us) + span_us).min(running.attempt.until_us)
         };
         leaves_us.max(least_us).min(running.deadline_us).min(running.lease.ends_us).min(now_us + LEASE_MAX_US)
     }
