@@ -285,6 +285,7 @@ injected_bugs! {
         "a read stops skipping expired entries when their TTL turns out to be extended";
     AbridgedRowsMerged = 125, "abridged_rows_merged":
         "replies without their garbage count only if the coordinator has all their dots";
+    SuccessorsStartAtOnce = 325, "successors_start_at_once": "a new first owner waits for the commands of the one that yields";
 }
 
 // The former name, kept so that existing programs still compile.

@@ -22,6 +22,10 @@ pub(crate) const SUSPECT_SECRETS: &str = "suspect_secrets";
 pub(crate) const CAUGHT_UP: &str = "caught_up";
 pub(crate) const PARTITIONS_CURRENT: &str = "partitions_current";
 pub(crate) const PARTITIONS_CAUGHT_UP: &str = "partitions_caught_up";
+/// The gauge of the owners, counted per partition, that have overtaken this node and wait for its commands to finish.
+pub(crate) const SUCCESSORS_WAITING: &str = "successors_waiting";
+/// The gauge that is 1 while this node yields.
+pub(crate) const YIELDING: &str = "yielding";
 pub(crate) const COPIES_MISSING: &str = "copies_missing";
 pub(crate) const FOUNDING: &str = "cluster_founding";
 
@@ -254,6 +258,8 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("stand_in_coordinated_total", "writes coordinated by this node as a fallback node"),
     ("stand_ins_asked_total", "requests sent to fallback nodes to store a hint"),
     ("stood_still_total", "times a lane stalled and read pending replies before timing requests out"),
+    (SUCCESSORS_WAITING, "owners, counted per partition, that wait to succeed this node as the first owner"),
+    (YIELDING, "1 while this node lets other owners coordinate, because it is catching up, stopping or slow"),
     ("strangers_refused_total", "connections rejected from nodes that are not members"),
     ("sync_bytes_total", "bytes received in full syncs"),
     ("sync_pages_compared_total", "pages of full syncs for which only the rows that differ were requested"),

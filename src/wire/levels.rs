@@ -88,6 +88,9 @@ pub(crate) enum LevelBody {
     },
     /// Needs cluster version 9.
     Forwarding(Forwarding),
+    /// The sorted hashes of the keys that the sender still coordinates, although the receiver has overtaken it. `None` stands
+    /// for all keys. Needs cluster version 9.
+    KeysInUse(Option<Vec<u64>>),
 }
 
 /// A write that must not run on a confirmed copy if another owner has applied it.

@@ -26,6 +26,7 @@ const DETECTED_BY_SCRIPT: &[InjectedBug] = &[
     InjectedBug::UnknownIdsTakenForNew,
     InjectedBug::RevivedEntriesSkipped,
     InjectedBug::AbridgedRowsMerged,
+    InjectedBug::SuccessorsStartAtOnce,
     InjectedBug::FlushesEndWithReply,
     InjectedBug::FlushCutoffsRenewed,
     InjectedBug::FlushesSplitCommands,

@@ -132,7 +132,8 @@ impl Coordinator {
             Ok(opened) => (opened, None),
             Err(error) => (Default::default(), Some(error)),
         };
-        let lease = self.extensions.lease_of(origin, cx.now.mono_us);
+        let lease = self.first_lease(cx, origin, partition);
+        let minority = if lease.is_from_client(origin) { self.responsive_minority(cx, partition) } else { None };
         let remaining_us = match origin {
             Origin::Peer { node, ticket } => expiry::remaining_us(ticket, cx.now.wall_ms).or_else(|| {
                 // The request should leave its sender time for another owner, unless it can go to no other.
@@ -143,7 +144,8 @@ impl Coordinator {
             _ => None,
         };
         let needs = decoded.operation(&request.op).needs();
-        let is_plain = matches!(attachment, Attachment::None) && action.is_none() && undecided.is_none();
+        let is_plain =
+            matches!(attachment, Attachment::None) && action.is_none() && undecided.is_none() && minority.is_none();
         if needs.is_read() && !needs.seeks_confirmation() && is_plain && invalid.is_none() {
             let left_us = request.timeout_us.min(cx.options.settle_us).min(remaining_us.unwrap_or(u64::MAX));
             let Some(read) = self.read_lightly(cx, (origin, partition), (request, decoded), left_us)? else {
@@ -206,9 +208,19 @@ impl Coordinator {
         if running.is_forwarded() && running.has_expired(cx) || lease.has_ended(cx) {
             return self.reject_expired(cx, running);
         }
+        if let Some(got) = minority.filter(|_| self.releases_client(cx, &running)) {
+            let unheard = cx.view.owners(partition).filter(|node| !self.hears(cx, *node));
+            let missing = unheard.map(|node| cx.view.name_of(node).to_owned()).collect();
+            let needed = super::write_quorum(cx, &running).least();
+            return self.finish(cx, running, Err(RequestError::Timeout { needed, got, missing, mutation: false }));
+        }
         if !running.is_forwarded()
             && let Some(to) = self.route(cx, &running, &NodeSet::default())?
         {
+            // An older cluster version cannot bind the owner to the client's lease.
+            if lease.is_from_client(origin) && !has_leases(cx) {
+                return self.finish(cx, running, Err(RequestError::lease_ended()));
+            }
             return self.forward_first(cx, running, to);
         }
         running.stage = Stage::Starting;

@@ -34,7 +34,7 @@ impl Coordinator {
         tried: &NodeSet,
     ) -> Result<Option<NodeId>, StoreError> {
         let me = cx.options.me;
-        let place = cx.view.owners(running.partition).position(|owner| owner == me);
+        let place = cx.view.coordinators(running.partition).position(|owner| owner == me);
         let node = if let Some(lock_id) = running.lock_id() {
             Some(lock_id.node)
         } else if let Some(grantor) = self.other_grantor(cx, running, tried) {
@@ -195,7 +195,7 @@ impl Coordinator {
     /// Returns the first untried owner that is up, preferring a responsive and fast one. A `LocalQuorum` request, and one with
     /// a session token or a maximum age, prefers an owner in this zone.
     fn any_owner(&self, cx: &mut RequestContext, running: &InFlightRequest, tried: &NodeSet) -> Option<NodeId> {
-        let owners = cx.view.owners(running.partition);
+        let owners = cx.view.coordinators(running.partition);
         let mut up = owners.filter(|node| cx.view.is_up(*node) && !tried.contains(*node));
         let (consistency, needs) = (&running.request.consistency, running.needs);
         let level = if needs.is_read() { consistency.read } else { consistency.write };
@@ -351,7 +351,7 @@ pub(super) fn reads_one_replica(running: &InFlightRequest) -> bool {
 /// one whose reply shows an empty key (`docs/design/ttl.md`). These additions therefore go to the first reachable
 /// owner, which already coordinates every TTL change. `LocalQuorum` is exempt: it must not wait for another zone.
 /// So is an increment of a live number that has its TTL from `SET`, because every owner of that number knows the TTL.
-fn adds_to_key_with_ttl(cx: &mut RequestContext, running: &InFlightRequest) -> Result<bool, StoreError> {
+pub(super) fn adds_to_key_with_ttl(cx: &mut RequestContext, running: &InFlightRequest) -> Result<bool, StoreError> {
     let Request { key, consistency, .. } = &running.request;
     Ok(running.needs.is_relocatable()
         && !running.needs.replaces()

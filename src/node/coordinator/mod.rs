@@ -40,6 +40,7 @@ pub(crate) mod read;
 mod request;
 mod restart;
 mod retry;
+mod succession;
 mod timers;
 pub(crate) mod unit;
 mod unresponsive;
@@ -161,6 +162,7 @@ pub struct Coordinator {
     busy: BTreeMap<Key, KeyLock>,
     /// The keys that transactions and scripts hold or wait for.
     units: UnitLocks,
+    successions: succession::Successions,
     bundles: unit::bundle::Bundles,
     questions: confirm::confirmation::Questions,
     rounds: confirm::round::Rounds,
@@ -201,6 +203,7 @@ impl Coordinator {
             batch_us: 0,
             busy: BTreeMap::new(),
             units: UnitLocks::default(),
+            successions: Default::default(),
             bundles: Default::default(),
             questions: Default::default(),
             rounds: Default::default(),
@@ -255,6 +258,7 @@ impl Coordinator {
             .chain(units)
             .chain(self.unanswered.due_us())
             .chain(self.contacts.due_us())
+            .chain(self.successions.due_us())
             .min()
     }
 

@@ -32,6 +32,7 @@ impl Coordinator {
             self.wake(cx, ticket, running)?;
             self.park_queued_writes(cx.now.mono_us);
         }
+        self.report_to_successors(cx);
         self.ask_about_unanswered(cx);
         self.store_increment_ids(cx)?;
         self.advance_unit_locks(cx)
@@ -87,7 +88,7 @@ impl Coordinator {
         if running.is_cancelled_read() {
             return self.finish(cx, running, Err(RequestError::given_up()));
         }
-        if cx.now.mono_us >= running.deadline_us {
+        if cx.now.mono_us >= running.deadline_us || self.releases_client(cx, &running) {
             return self.time_out(cx, ticket, running);
         }
         let nearer = match &running.stage {

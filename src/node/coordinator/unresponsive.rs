@@ -39,7 +39,10 @@ impl Coordinator {
         for ticket in concerned.map(|(ticket, _)| *ticket).collect::<Vec<_>>() {
             let Some(mut running) = self.unpark(ticket) else { continue };
             self.review_lower_level(cx, &mut running);
-            if awaits(&running, node) {
+            if self.releases_client(cx, &running) {
+                running.wake_us = cx.now.mono_us;
+                self.park(ticket, running);
+            } else if awaits(&running, node) {
                 self.continue_without(cx, ticket, running, node)?;
             } else {
                 self.park(ticket, running);

@@ -164,6 +164,12 @@ impl Shard {
                     .tickets()
                     .try_for_each(|ticket| coordinator.take_write_ack(&mut cx, from, ticket, ack.result.clone()));
             }
+            LevelBody::KeysInUse(keys) => {
+                if self.view.is_owner(partition, from) {
+                    self.coordinator.take_keys_in_use(now.mono_us, (partition, from), keys);
+                }
+                return Ok(());
+            }
             LevelBody::Forwarding(message) => {
                 return self.handle_forwarding(now, (from, partition), message, overlay, out);
             }

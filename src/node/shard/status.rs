@@ -15,7 +15,7 @@ use crate::node::io::Stats;
 use crate::node::replica::Overlay;
 use crate::ring::view::View;
 use crate::storage::StoreError;
-use crate::wire::counters::{LOG_BYTES, PARTITIONS_CURRENT, SERIAL_STOPPED, SERIAL_VOTES_WAITING};
+use crate::wire::counters::{LOG_BYTES, PARTITIONS_CURRENT, SERIAL_STOPPED, SERIAL_VOTES_WAITING, SUCCESSORS_WAITING};
 use crate::wire::message::{Scope, Ticket};
 use crate::wire::status::{HeldStatus, KeyStatus, PROBE_PREFIX, ScrubStatus, SyncStatus};
 
@@ -90,6 +90,7 @@ impl Shard {
         let (stopped, waiting) = self.serial.count_obstacles(&self.options, &self.view, &self.fences);
         status.stats.add(SERIAL_STOPPED, stopped);
         status.stats.add(SERIAL_VOTES_WAITING, waiting);
+        status.stats.add(SUCCESSORS_WAITING, self.coordinator.waiting_successors() as u64);
         status.stats.add(LOG_BYTES, self.replica.log_bytes());
         status.stats.add("objects_remembered_total", self.replica.objects.hits);
         status.stats.add("objects_read_total", self.replica.objects.misses);

@@ -37,6 +37,8 @@ impl Shard {
         if before.epoch() != self.view.epoch() {
             self.change_epoch(now, &before, overlay, out)?;
         }
+        let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
+        coordinator.follow_order(&mut cx, &before);
         let former = before.peers_of(self.options.me).filter(|member| self.view.member(member.id).is_none());
         let peers: Vec<NodeId> = self.view.peers_of(self.options.me).chain(former).map(|member| member.id).collect();
         for peer in peers {

@@ -43,6 +43,7 @@ mod vouchers;
 mod wear;
 mod whole_retries;
 mod write_batches;
+mod yielding;
 mod zones;
 
 use std::cell::{Cell, RefCell};

@@ -150,7 +150,7 @@ impl Runner {
     /// Returns true if the first owner of `key` that is up is another node.
     fn is_remote(&self, key: &Key) -> bool {
         let Some(view) = self.backend.member().map(|node| node.view()) else { return false };
-        let first = view.owners(view.partition_of(&key.bytes)).find(|owner| view.is_up(*owner));
+        let first = view.coordinators(view.partition_of(&key.bytes)).find(|owner| view.is_up(*owner));
         first.is_some_and(|owner| owner != self.backend.me())
     }
 

@@ -106,7 +106,7 @@ impl Runner {
         let mut terms = Terms::default();
         node.complete(&mut read, &mut terms, guarantees.own);
         let (view, consistency) = (node.view(), read.consistency);
-        let owner = view.owners(view.partition_of(&key.bytes)).find(|owner| view.is_up(*owner))?;
+        let owner = view.coordinators(view.partition_of(&key.bytes)).find(|owner| view.is_up(*owner))?;
         // A local quorum is one in the zone of the node that has received the script.
         let keeps_zone = consistency.stays_in_zone()
             || ![consistency.read, consistency.write].contains(&Level::LocalQuorum)

@@ -477,6 +477,7 @@ fn the_samples_of_version_9_keep_their_encodings() {
         round(),
         forwarding(),
         client_failover(),
+        pin("LevelBody", [LevelBody::KeysInUse(Some(vec![5]))]),
         successors(),
         increments(),
         bundles(),

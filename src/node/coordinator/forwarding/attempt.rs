@@ -10,6 +10,7 @@ use crate::data::op::{RequestError, Response};
 use crate::node::coordinator::forward::reads_one_replica;
 use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
+use crate::node::coordinator::succession::{POLL_MS, passed_on};
 use crate::node::coordinator::unit::bundle::HEARD_US;
 use crate::node::coordinator::unit::lock::is_still_waiting;
 use crate::node::coordinator::{Coordinator, RequestContext};
@@ -333,6 +334,12 @@ impl Coordinator {
                 attempt.resends += 1;
                 attempt.lapses += u8::from(attempt.may_have_run());
                 self.forward_again(cx, running)?;
+            }
+            // The request is held, and routed again when this node may have learned the new order too.
+            Err(error) if *error == passed_on() => {
+                *attempt = Attempt { rule: Rule::Bound, ..Attempt::default() };
+                running.wake_us = running.deadline_us.min(cx.now.mono_us + POLL_MS * 1_000);
+                self.park(ticket, running);
             }
             // The owner's lane may have refused one copy while the other runs, so the request leaves as if it were unanswered.
             Err(

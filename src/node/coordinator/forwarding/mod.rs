@@ -9,6 +9,7 @@
 //! | `copies` | owner | runs a request once although it arrives on two paths, and answers on both |
 
 pub(super) mod attempt;
+mod client;
 pub(super) mod clocks;
 pub(super) mod copies;
 pub(super) mod lease;

@@ -45,6 +45,7 @@ impl Coordinator {
             let missing = cx.view.circle(running.partition).map(|node| cx.view.name_of(node).to_owned()).collect();
             return self.finish(cx, running, Err(RequestError::Unavailable { needed: 1, reachable: 0, missing }));
         }
+        let Some(running) = self.pass_succession(cx, running)? else { return Ok(()) };
         let Some(running) = self.pass_unit_lock(cx, running)? else { return Ok(()) };
         let Some(mut running) = self.pass_decision(cx, running)? else { return Ok(()) };
         // Between two pages of a replay, the local copy may hold half of an overwrite.

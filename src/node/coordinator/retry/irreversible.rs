@@ -64,7 +64,7 @@ impl Coordinator {
         let rival_us = running.request.op_id.and_then(|op_id| self.rivals.asked_us.get(&op_id));
         let is_first = running.earlier != Earlier::Unanswered && rival_us.is_none();
         if writes && running.operation().is_pop() {
-            match cx.view.owners(running.partition).position(|owner| owner == cx.options.me) {
+            match cx.view.coordinators(running.partition).position(|owner| owner == cx.options.me) {
                 None if is_first => {
                     return WriteDecision::Refuse(self.unavailable(cx, running.partition, 1, &Default::default()));
                 }

@@ -197,7 +197,7 @@ impl Coordinator {
         Ok(())
     }
 
-    pub(super) fn decline(
+    pub(in crate::node::coordinator) fn decline(
         &mut self,
         cx: &mut RequestContext,
         running: Box<InFlightRequest>,

@@ -237,6 +237,12 @@ impl UnitLocks {
         self.due.first().map(|(at_us, _)| *at_us)
     }
 
+    /// Returns the keys on which a unit runs or is queued. A unit with a mere reservation asks the first owner again.
+    pub(in crate::node::coordinator) fn keys_in_use(&self) -> impl Iterator<Item = &Key> {
+        let is_used = |lock: &KeyLock| lock.holder.is_some() && !lock.is_reserved() || !lock.queue.is_empty();
+        self.keys.iter().filter(move |(_, lock)| is_used(lock)).map(|(key, _)| key)
+    }
+
     pub(super) fn note_waiting(&mut self, running: &InFlightRequest) {
         if let Origin::Door { ticket, .. } = running.origin {
             self.began_waiting.push(ticket);

@@ -1,0 +1,202 @@
+//! Passes the role of the first owner on when a node begins or ceases to yield.
+//!
+//! Nodes learn the new order at different times, and two coordinators can pop one job. An owner that another has overtaken (the
+//! *predecessor*) therefore sends further commands back, and reports the keys that it still uses. Its *successor* holds the
+//! commands for those keys, and all commands until the first report.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::confirm::confirmation::Confirmation;
+use super::forward::{UNRESPONSIVE_US, adds_to_key_with_ttl};
+use super::request::{InFlightRequest, Stage};
+use super::unit::lock::Part;
+use super::{Coordinator, RequestContext};
+use crate::data::id::{NodeId, Partition};
+use crate::data::op::{Key, RequestError};
+use crate::node::injected_bugs::InjectedBug;
+use crate::ring::view::View;
+use crate::storage::StoreError;
+use crate::wire::bundle::{Decline, Turn};
+use crate::wire::levels::LevelBody;
+
+/// The interval of a predecessor's reports, and of the checks of a command that waits.
+pub(super) const POLL_MS: u64 = 5;
+/// A succession ends after this long even if a key is still in use, so that the commands that wait do not time out.
+const SUCCESSION_US_MAX: u64 = 1_500_000;
+/// With more keys in use, a report covers its whole partition.
+const KEYS_MAX: usize = 1_024;
+
+struct Predecessor {
+    /// The sorted hashes of the keys in use, or `None` for all keys.
+    keys: Option<Vec<u64>>,
+    /// The time at which this node takes over without a further report.
+    until_us: u64,
+}
+
+/// Each collection has at most one entry for each other owner of each partition.
+#[derive(Default)]
+pub(super) struct Successions {
+    predecessors: BTreeMap<(Partition, NodeId), Predecessor>,
+    /// The time at which each successor overtook this node.
+    successors: BTreeMap<(Partition, NodeId), u64>,
+    /// The successors that await a further report.
+    awaiting: BTreeSet<(Partition, NodeId)>,
+    report_us: u64,
+    /// The time of the latest change of the order, and the time after which no entry matters.
+    changed_us: u64,
+    ends_us: u64,
+}
+
+impl Successions {
+    #[inline]
+    pub fn due_us(&self) -> Option<u64> {
+        (!self.awaiting.is_empty()).then_some(self.report_us)
+    }
+
+    fn hold(&mut self, place: (Partition, NodeId), keys: Option<Vec<u64>>, until_us: u64) {
+        self.ends_us = self.ends_us.max(until_us);
+        self.predecessors.insert(place, Predecessor { keys, until_us });
+    }
+}
+
+/// Returns the refusal after which the sender routes its command again. Nodes match on the text: never change it.
+pub(super) fn passed_on() -> RequestError {
+    RequestError::Overloaded("another owner now coordinates the key".into())
+}
+
+fn hash(key: &Key) -> u64 {
+    xxh3_64(&key.bytes)
+}
+
+fn hashes(running: &InFlightRequest) -> impl Iterator<Item = u64> {
+    running.bundle().into_iter().flat_map(|bundle| bundle.work.keys()).chain([&running.request.key]).map(hash)
+}
+
+/// Returns true if the request needs its key's first owner, and belongs to no unit that has its lock already.
+fn seeks_first_owner(cx: &mut RequestContext, running: &InFlightRequest) -> Result<bool, StoreError> {
+    Ok(match running.bundle() {
+        _ if running.unit.has_started || running.unit.part != Part::None => false,
+        _ if !cx.view.is_owner(running.partition, cx.options.me) => false,
+        Some(bundle) => matches!(bundle.turn, Turn::Free { .. }),
+        None if running.unit.action.is_some() => running.lock_id().is_none(),
+        None => running.needs.prefers_first_owner(running.request.alike) || adds_to_key_with_ttl(cx, running)?,
+    })
+}
+
+impl Coordinator {
+    /// Returns the number of successors that wait for commands of this shard.
+    pub(crate) fn waiting_successors(&self) -> usize {
+        self.successions.awaiting.len()
+    }
+
+    /// Starts a succession with each owner whose order relative to this node differs from that in `before`.
+    pub(crate) fn follow_order(&mut self, cx: &mut RequestContext, before: &View) {
+        let (view, me, now_us, all) = (cx.view, cx.options.me, cx.now.mono_us, &mut self.successions);
+        all.predecessors.retain(|(_, node), predecessor| view.is_up(*node) && now_us < predecessor.until_us);
+        if view.members().all(|member| view.yields(member.id) == before.yields(member.id)) {
+            return;
+        }
+        all.successors.retain(|_, since_us| now_us < *since_us + SUCCESSION_US_MAX);
+        (all.changed_us, all.report_us, all.ends_us) = (now_us, now_us, all.ends_us.max(now_us + SUCCESSION_US_MAX));
+        for partition in cx.replica.share.partitions(view.layout.partitions) {
+            let stays = |node: NodeId| view.is_owner(partition, node) && before.is_owner(partition, node);
+            for node in view.owners(partition).filter(|node| *node != me && stays(me) && stays(*node)) {
+                let leads = |view: &View| view.coordinators(partition).find(|it| [me, node].contains(it)) == Some(me);
+                let place = (partition, node);
+                match (leads(before), leads(view)) {
+                    (true, false) => {
+                        all.predecessors.remove(&place);
+                        all.successors.insert(place, now_us);
+                        all.awaiting.insert(place);
+                    }
+                    (false, true) => {
+                        all.successors.remove(&place);
+                        // The report may have arrived before the view.
+                        if before.is_up(node) && view.is_up(node) && !all.predecessors.contains_key(&place) {
+                            all.hold(place, None, now_us + UNRESPONSIVE_US + self.peers.round_trip_us(node));
+                        }
+                    }
+                    _ => {}
+                }
+            }
+        }
+        // The first report must precede the commands that this node forwards from now on.
+        self.report_to_successors(cx);
+    }
+
+    /// Reports the keys of the commands that began before the order changed, if that is due.
+    pub(super) fn report_to_successors(&mut self, cx: &mut RequestContext) {
+        let now_us = cx.now.mono_us;
+        if self.successions.due_us().is_none_or(|due_us| now_us < due_us) {
+            return;
+        }
+        let mut in_use: BTreeMap<Partition, BTreeSet<u64>> = BTreeMap::new();
+        for running in self.whole_requests().filter(|running| !matches!(running.stage, Stage::Forwarded { .. })) {
+            let may_write = !running.needs.is_read() || running.unit.action.is_some();
+            if may_write && (running.started_us <= self.successions.changed_us || running.unit.part != Part::None) {
+                in_use.entry(running.partition).or_default().extend(hashes(running));
+            }
+        }
+        for key in self.units.keys_in_use() {
+            in_use.entry(cx.view.partition_of(&key.bytes)).or_default().insert(hash(key));
+        }
+        let Successions { successors, awaiting, report_us, .. } = &mut self.successions;
+        *report_us = now_us + POLL_MS * 1_000;
+        awaiting.retain(|&(partition, node)| {
+            let lasts =
+                successors.get(&(partition, node)).is_some_and(|since_us| now_us < since_us + SUCCESSION_US_MAX);
+            let used = in_use.get(&partition).filter(|_| lasts && cx.view.is_up(node));
+            let keys: Vec<u64> = used.into_iter().flatten().copied().collect();
+            cx.out.send_level(node, partition, LevelBody::KeysInUse((keys.len() <= KEYS_MAX).then_some(keys)));
+            used.is_some()
+        });
+    }
+
+    /// Takes a predecessor's report.
+    pub(crate) fn take_keys_in_use(&mut self, now_us: u64, place: (Partition, NodeId), keys: Option<Vec<u64>>) {
+        let until_us = now_us + UNRESPONSIVE_US + self.peers.round_trip_us(place.1);
+        self.successions.hold(place, keys.filter(|keys| keys.len() <= KEYS_MAX), until_us);
+    }
+
+    /// Returns the request, unless a succession makes it wait or sends it back.
+    #[inline]
+    pub(super) fn pass_succession(
+        &mut self,
+        cx: &mut RequestContext,
+        mut running: Box<InFlightRequest>,
+    ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
+        let (all, me, now_us) = (&self.successions, cx.options.me, cx.now.mono_us);
+        if now_us >= all.ends_us
+            || cx.options.planted == InjectedBug::SuccessorsStartAtOnce
+            || !seeks_first_owner(cx, &running)?
+        {
+            return Ok(Some(running));
+        }
+        let (partition, mut order) = (running.partition, running.owners_in_order(cx));
+        order.retain(|node| *node == me || !self.is_replaced(cx, *node));
+        let has_successor = order.iter().take_while(|node| **node != me).any(|node| {
+            all.successors.get(&(partition, *node)).is_some_and(|since_us| now_us < since_us + SUCCESSION_US_MAX)
+        });
+        let near = order.iter().filter(|node| !running.is_remote_owner(cx, **node));
+        let is_in_use = near.filter_map(|node| all.predecessors.get(&(partition, *node))).any(|predecessor| {
+            let keys = predecessor.keys.as_deref();
+            now_us < predecessor.until_us
+                && keys.is_none_or(|keys| hashes(&running).any(|key| keys.binary_search(&key).is_ok()))
+        });
+        if has_successor && running.bundle().is_some() && running.lock_id().is_some() {
+            // The bundle is bound to this node, so its driver must probe the owners again.
+            self.decline(cx, running, Decline::OwnerUnheard)?;
+        } else if has_successor && running.is_forwarded() {
+            self.finish(cx, running, Err(passed_on()))?;
+        } else if is_in_use {
+            // A voucher would not show the predecessor's last writes.
+            running.confirmation = Confirmation::Unasked;
+            self.delay(cx, running, POLL_MS);
+        } else {
+            return Ok(Some(running));
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,87 @@
+//! A node that yields passes its role on without a second coordinator, and one that is cut off releases its clients.
+
+use std::sync::Arc;
+
+use super::{Cluster, put};
+use crate::data::consistency::Consistency;
+use crate::data::op::{Op, Outcome, Reply, RequestError};
+use crate::data::terms::Terms;
+use crate::node::event::{ClientRequest, Event, News};
+use crate::node::injected_bugs::InjectedBug;
+
+impl Cluster {
+    /// Gives the `informed` nodes a view in which exactly the `yielding` nodes yield.
+    fn announce_yielding(&mut self, yielding: &[usize], informed: &[usize]) {
+        let view = yielding.iter().fold(self.view.clone(), |view, node| view.with_yielding(self.nodes[*node].0, true));
+        informed.iter().for_each(|node| self.deliver(*node, Event::News(News::View(Arc::new(view.clone())))));
+    }
+
+    /// Returns the result of a write with a client's lease at the first node, and its duration in milliseconds.
+    fn write_with_lease(&mut self, consistency: Consistency, lease_us: u64) -> (Result<Reply, RequestError>, u64) {
+        let request = self.request("k", put("v"), consistency);
+        self.requests += 1;
+        let (ticket, began) = (self.requests, self.now);
+        self.nodes[0].1.extend_lease(ticket, began.mono_us + lease_us);
+        self.deliver(0, Event::Request(ClientRequest { ticket, request, terms: None, sole: false }));
+        (self.answer(ticket).0.result, self.now.wall_ms - began.wall_ms)
+    }
+}
+
+fn claim() -> Op {
+    Op::SetRemove { members: vec!["job".into()] }
+}
+
+#[test]
+fn the_first_owner_that_does_not_yield_coordinates() {
+    let mut cluster = Cluster::new();
+    for (yielding, first) in [(vec![0], 1), (vec![0, 1], 2), (vec![0, 1, 2], 0), (vec![], 0)] {
+        cluster.announce_yielding(&yielding, &[0, 1, 2]);
+        let began_ms = cluster.now.wall_ms;
+        for node in 0..3 {
+            let (response, _) = cluster.run_with(node, "k", claim(), Terms::default());
+            assert_eq!(response.receipt.coordinator, Some(cluster.nodes[first].0), "{yielding:?}");
+        }
+        assert!(cluster.now.wall_ms - began_ms < 50, "{yielding:?}");
+    }
+}
+
+#[test]
+fn a_returning_first_owner_waits_for_the_commands_of_its_predecessor() {
+    for (bug, winners) in [(InjectedBug::None, 1), (InjectedBug::SuccessorsStartAtOnce, 2)] {
+        let mut cluster = Cluster::distant_with_bug(bug);
+        cluster.run(1, "k", Op::SetAdd { members: vec!["job".into()] });
+        cluster.announce_yielding(&[0], &[0, 1, 2]);
+        cluster.wait(3);
+        let [early, late] = [(); 2].map(|()| cluster.request("k", claim(), Consistency::default()));
+        let early = cluster.submit(1, early, Terms::default());
+        cluster.announce_yielding(&[], &[0, 1, 2]);
+        let late = cluster.submit(0, late, Terms::default());
+        let replies = [early, late].map(|ticket| cluster.answer(ticket).0.result.unwrap());
+        assert_eq!(replies.iter().filter(|reply| **reply == Reply::Integer(1)).count(), winners, "{bug:?}");
+    }
+}
+
+#[test]
+fn a_sender_with_the_old_order_is_sent_back() {
+    let mut cluster = Cluster::new();
+    cluster.announce_yielding(&[0], &[0, 1]);
+    let request = cluster.request("k", claim(), Consistency::default());
+    let ticket = cluster.submit(2, request, Terms::default());
+    (0..20).for_each(|_| cluster.tick(1));
+    assert!(!cluster.answers.contains_key(&ticket));
+    cluster.announce_yielding(&[0], &[2]);
+    assert_eq!(cluster.answer(ticket).0.receipt.coordinator, Some(cluster.nodes[1].0));
+}
+
+#[test]
+fn a_node_that_is_cut_off_releases_a_client_with_a_lease() {
+    let (mut cluster, quorum) = (Cluster::new(), Consistency::default());
+    assert_eq!(cluster.write_with_lease(quorum, 0).0, Err(RequestError::lease_ended()));
+    cluster.cut.extend([(0, 1), (0, 2)]);
+    for (outcome, most_ms) in [(Outcome::Unknown, 150), (Outcome::NotApplied, 0)] {
+        let (result, took_ms) = cluster.write_with_lease(quorum, 90_000);
+        assert_eq!(result.unwrap_err().outcome(), outcome);
+        assert!(took_ms <= most_ms, "{took_ms} ms");
+    }
+    assert!(cluster.write_with_lease(Consistency::ONE, 90_000).0.is_ok());
+}
