@@ -1,5 +1,6 @@
 //! The task that drives SWIM membership and clock synchronisation. It feeds datagrams and timer events to the state
-//! machine and publishes the resulting views. Each outgoing datagram is accompanied by this machine's clock reading.
+//! machine and publishes the resulting views. Each outgoing datagram is accompanied by this machine's clock reading,
+//! and by the notices of the members that yield.
 //!
 //! This task is the only one that publishes views, so it also applies each new cluster record to the view and the
 //! links.
@@ -19,13 +20,17 @@ use crate::host::shared::LaneShared;
 use crate::host::stall_detector::HEARTBEAT_US;
 use crate::node::clock_sync::{self, Clocks};
 use crate::node::event::News;
-use crate::node::membership::{Membership, MembershipEvent};
+use crate::node::membership::{Condition, Membership, MembershipEvent, TICK_US, Yielding};
+use crate::node::rollout::Members;
+use crate::ring::record::PROVENANCE_VERSION;
 use crate::ring::view::View;
 
 /// Capacity of the gossip task's input queue. Further inputs are dropped, which SWIM treats as packet loss.
 const QUEUE_MAX: usize = 4_096;
 /// The interval at which the task samples the counters of the links.
 const LINK_SAMPLE_US: u64 = 1_000_000;
+/// The longest time for which a node that begins to yield lets its lanes report to their successors first.
+const LANES_WAIT: Duration = Duration::from_millis(20);
 
 pub enum GossipInput {
     Datagram {
@@ -102,16 +107,27 @@ pub async fn run(
     shared: Arc<LaneShared>,
 ) {
     let mut snapshots = handle.control().snapshots();
-    let (mut epoch, mut sample_at_us) = (None, 0);
+    let (mut epoch, mut sample_at_us, mut tick_at_us) = (None, 0, 0);
+    let mut yielding = Yielding::new(handle.me()).with_empty_store(handle.control().is_founding());
     loop {
         let snapshot = snapshots.borrow_and_update().clone();
         if epoch.replace(snapshot.view.epoch()) != Some(snapshot.view.epoch()) && !snapshot.is_retired {
             follow(&snapshot.view, &mut membership, &mut timekeeper, &handle, &peers);
         }
         timekeeper.update();
+        if clock::mono_us() >= tick_at_us {
+            tick_at_us = clock::mono_us() + TICK_US;
+            yielding.update(condition(&membership, &handle, &peers));
+            let missing = handle.missing_for_quorum();
+            peers.search(&missing);
+            missing.into_iter().filter(|node| peers.connected(*node)).for_each(|node| membership.announce(node));
+        }
+        // A member that returns must yield from the moment at which it is up.
+        publish_yielding(&mut yielding, &handle, &peers).await;
         publish(&mut membership, &handle);
         shared.attention.heartbeat(clock::boot_us());
         while let Some((to, datagram)) = membership.poll_transmit() {
+            send_notices(&yielding, &peers, to);
             // SWIM tolerates lost datagrams.
             let _ = peers.send_datagram(to, clock_sync::tell(clock::machine_wall_ms()));
             let _ = peers.send_datagram(to, datagram);
@@ -122,7 +138,7 @@ pub async fn run(
             peers.sample_links(now_us);
         }
         let wait_us = membership.poll_timeout().map_or(HEARTBEAT_US, |at_us| at_us.saturating_sub(now_us));
-        let wait = Duration::from_micros(wait_us.min(HEARTBEAT_US));
+        let wait = Duration::from_micros(wait_us.min(HEARTBEAT_US).min(tick_at_us.saturating_sub(now_us)));
         let input = tokio::select! {
             input = tokio::time::timeout(wait, inputs.recv()) => input,
             Ok(()) = snapshots.changed() => continue,
@@ -135,6 +151,7 @@ pub async fn run(
                 shared.attention.peer_seen(clock::boot_us());
                 match clock_sync::told(&bytes) {
                     Some(wall_ms) => timekeeper.heard(from, wall_ms),
+                    None if yielding.receive(now_us, from, &bytes) => {}
                     None => membership.handle_datagram(now_us, from, &bytes),
                 }
             }
@@ -163,6 +180,46 @@ pub async fn run(
         if membership.poll_timeout().is_some_and(|at_us| at_us <= now_us) {
             membership.handle_timeout(now_us);
         }
+    }
+}
+
+fn condition(membership: &Membership, handle: &Handle, peers: &Peers) -> Condition {
+    let view = handle.view();
+    let nearest_us = view.up_members().filter_map(|member| peers.path(member.id)).map(|path| path.round_trip_us).min();
+    Condition {
+        generation: membership.generation(),
+        is_catching_up: handle.catching_up_with(Members::Up).is_some(),
+        is_stopping: handle.is_draining(),
+        nearest_us,
+    }
+}
+
+/// Passes a change among the members that yield to the lanes, and then to the peers.
+async fn publish_yielding(yielding: &mut Yielding, handle: &Handle, peers: &Peers) {
+    let (view, me) = (handle.view(), handle.me());
+    if let Some(next) = yielding.apply(&view) {
+        let is_own = next.yields(me) != view.yields(me);
+        handle.set_view(Arc::new(next));
+        match yielding.reason() {
+            Some(reason) if is_own => {
+                tracing::info!(reason, "yielding: other owners coordinate in this node's place");
+                if !handle.is_starting() {
+                    let _ = tokio::time::timeout(LANES_WAIT, handle.has_waiting_successors()).await;
+                }
+            }
+            None if is_own => tracing::info!("no longer yielding"),
+            _ => {}
+        }
+    }
+    if yielding.take_news() {
+        view.peers_of(me).for_each(|member| send_notices(yielding, peers, member.id));
+    }
+}
+
+fn send_notices(yielding: &Yielding, peers: &Peers, to: NodeId) {
+    if peers.link_version(to).is_some_and(|version| version >= PROVENANCE_VERSION) {
+        // Every later datagram repeats the notices.
+        let _ = peers.send_datagram(to, yielding.datagram(clock::mono_us()));
     }
 }
 

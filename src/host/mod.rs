@@ -22,7 +22,9 @@ pub mod blocking;
 pub mod breaker;
 pub(crate) mod call;
 pub mod clock;
+mod closed_ports;
 pub(crate) mod control;
+mod departure;
 pub mod disk_monitor;
 mod encryption;
 mod fast_hash;
@@ -83,7 +85,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use thiserror::Error;
-use tokio::sync::oneshot;
 
 use crate::data::id::{Incarnation, StoreId};
 use crate::net::endpoint::{Endpoint, NetError};
@@ -115,7 +116,7 @@ use blocking::StoreCalls;
 use control::{ControlPort, ControlTasks, StoreAge};
 use disk_monitor::DiskMonitor;
 use faults::Faults;
-use gossip::{GossipInput, Timekeeper};
+use gossip::Timekeeper;
 use handle::Handle;
 use inbox::Arrival;
 use incarnation::Evidence;
@@ -162,6 +163,7 @@ pub struct Host {
     incarnation: Incarnation,
     shared: Arc<LaneShared>,
     endpoint: Endpoint,
+    port_reports: tokio::task::JoinHandle<()>,
     gossip: gossip::GossipSender,
     lanes: Vec<tokio::task::JoinHandle<()>>,
     control: ControlTasks,
@@ -236,10 +238,7 @@ impl Host {
         };
         let control = config.allow_faults.then(|| FaultControl::new(clock::random_u64()));
         control.iter().for_each(|control| control.set_bandwidth(settings.fault_bandwidth));
-        let endpoint = match &control {
-            Some(control) => Endpoint::bind_with_faults(config.quic.listen, identity, net, control.clone())?,
-            None => Endpoint::bind(config.quic.listen, identity, net)?,
-        };
+        let (endpoint, ports) = Endpoint::bind_node(config.quic.listen, identity, net, control.clone())?;
         let (gossip_sender, gossip_inputs) = gossip::channel();
         let traffic = Arc::new(TrafficCounts::default());
         let frame_bytes_max = config.quic.frame_bytes_max as usize;
@@ -325,6 +324,7 @@ impl Host {
         // The gossip task takes the members from the record, and starts accepting connections.
         let membership = Membership::new(me, generation, store_id, &[], config.swim.clone(), clock::random_u64());
         task::spawn(gossip::run(membership, timekeeper, gossip_inputs, handle.clone(), peers.clone(), shared.clone()));
+        let port_reports = task::spawn(closed_ports::report(ports, peers.clone(), handle.downgrade()));
         let has_listened = listen_for_former_members(&handle).await;
         let until_us = clock::mono_us() + CLOCK_SYNC_WAIT.as_micros() as u64;
         if tokio::time::timeout(CLOCK_SYNC_WAIT, settled.wait_for(|settled| *settled)).await.is_err() {
@@ -350,6 +350,7 @@ impl Host {
             incarnation,
             shared,
             endpoint,
+            port_reports,
             gossip: gossip_sender,
             lanes,
             control,
@@ -368,7 +369,7 @@ impl Host {
         self.endpoint.identity()
     }
 
-    /// Shuts down cleanly: announces the departure, stops accepting requests, ends the requests in flight, then flushes
+    /// Shuts down cleanly: yields, announces the departure, stops accepting requests, ends the requests in flight, then flushes
     /// and closes the store. Only then does it mark the incarnation as safe to resume.
     pub async fn stop(self) -> Result<(), HostError> {
         let Self {
@@ -377,6 +378,7 @@ impl Host {
             incarnation,
             shared,
             endpoint,
+            port_reports,
             gossip,
             lanes,
             control,
@@ -385,13 +387,7 @@ impl Host {
             disk_monitor,
         } = self;
         drop(backups);
-        let (done, left) = oneshot::channel();
-        if gossip.send(GossipInput::Leave(done)).await.is_ok() {
-            drop(tokio::time::timeout(Duration::from_millis(500), left).await);
-        }
-        handle.stop_accepting();
-        // Give requests in flight a moment to finish.
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        departure::depart(&handle, &gossip, &shared.peers).await;
         let ended = async {
             control.stop().await;
             users.stop().await;
@@ -407,6 +403,8 @@ impl Host {
         handle.telemetry().flush().await;
         drop(tokio::task::spawn_blocking(move || disk_monitor.stop()).await);
         endpoint.close(CloseCode::Shutdown, "the node is shutting down", 500).await;
+        port_reports.abort();
+        drop(port_reports.await);
         let resumable = !shared.amnesia.load(Ordering::Relaxed) && shared.store.fenced().is_none();
         shared.store.flush()?;
         drop(handle);

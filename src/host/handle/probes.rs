@@ -47,7 +47,7 @@ impl Handle {
         lock(self.inner.probes.obstacle(members)).clone()
     }
 
-    /// Makes the readiness probes fail. The node goes on serving requests.
+    /// Makes the readiness probes fail, and the node yield. The node goes on serving requests.
     pub(crate) fn start_draining(&self) {
         self.inner.probes.is_draining.store(true, Ordering::Relaxed);
     }

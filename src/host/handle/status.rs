@@ -17,8 +17,8 @@ use crate::node::control::with_founding_advice;
 use crate::node::shard::ShardStatus;
 use crate::ring::record::{LATEST_VERSION, Phase};
 use crate::wire::counters::{
-    CAUGHT_UP, COPIES_MISSING, COUNTERS, DEFAULT_USER_OPEN, DUPLICATE_NODE, FOUNDING, PACKET_LOSS, SUSPECT_SECRETS,
-    UNSUPPORTED_COMMANDS,
+    CAUGHT_UP, COPIES_MISSING, COUNTERS, DEFAULT_USER_OPEN, DUPLICATE_NODE, FOUNDING, PACKET_LOSS, SUCCESSORS_WAITING,
+    SUSPECT_SECRETS, UNSUPPORTED_COMMANDS, YIELDING,
 };
 use crate::wire::status::{
     AbsenceStatus, CERTIFICATE_DAYS, CIRCLES, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED,
@@ -58,6 +58,18 @@ impl Handle {
     /// Returns the progress of the full syncs of all lanes.
     pub(in crate::host) async fn sync_status(&self) -> SyncStatus {
         self.query_lanes().await.sum.sync
+    }
+
+    /// Returns true if another owner waits for commands that this node began as the first owner. Each lane answers after it has
+    /// taken the views that were published before this call.
+    pub(in crate::host) async fn has_waiting_successors(&self) -> bool {
+        self.query_lanes().await.counters.get(SUCCESSORS_WAITING).is_some_and(|count| *count > 0)
+    }
+
+    /// Returns true if this node runs a request for a client or for a peer.
+    pub(in crate::host) async fn has_requests(&self) -> bool {
+        let has_clients = self.inner.lanes.iter().any(|lane| lane.requests.under_way() > 0);
+        has_clients || self.query_lanes().await.sum.under_way > 0
     }
 
     /// Returns the metrics that describe the cluster record and this node's part in a layout change.
@@ -111,6 +123,7 @@ impl Handle {
         counters.insert(CERTIFICATE_DAYS.into(), shared.peers.certificate_days());
         counters.extend(shared.peers.certificate_validity().counters());
         counters.insert(CAUGHT_UP.into(), self.catching_up().is_none().into());
+        counters.insert(YIELDING.into(), self.view().yields(self.me()).into());
         counters.insert(SUSPECT_SECRETS.into(), self.access().suspect_secrets());
         counters.insert(DEFAULT_USER_OPEN.into(), self.is_default_user_open().into());
         counters.extend(shared.peers.losses().into_iter().map(|(peer, permille)| (PACKET_LOSS.key(&peer), permille)));
@@ -230,6 +243,7 @@ impl LaneTotals {
         sum.behind += part.behind;
         sum.unheard += part.unheard;
         sum.pulls += part.pulls;
+        sum.under_way += part.under_way;
         sum.garbage += part.garbage;
         sum.scrub.add(&part.scrub);
         sum.sync.add(&part.sync);

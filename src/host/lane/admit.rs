@@ -345,11 +345,15 @@ impl Lane {
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let waited_us = queued_us.max(client.requester.reply.waited_us(now.mono_us));
-        if client.is_cancelled() || waited_us > 0 && waited_us >= client.request.timeout_us {
+        let has_lapsed = client.requester.reply.lease_until_us().is_some_and(|until_us| until_us <= now.mono_us);
+        if has_lapsed || client.is_cancelled() || waited_us > 0 && waited_us >= client.request.timeout_us {
             if let Some(read) = read {
                 self.admission.finish_read(read, None);
             }
-            self.refuse_client(now, client.requester, EXPIRED);
+            match has_lapsed {
+                true => client.requester.refuse(RequestError::lease_ended(), now.mono_us),
+                false => self.refuse_client(now, client.requester, EXPIRED),
+            }
             return Ok(());
         }
         let Pending { mut request, requester } = client;
@@ -368,7 +372,14 @@ impl Lane {
         let is_serial = terms.as_deref().and_then(Terms::is_serial);
         let is_serial = is_serial.unwrap_or_else(|| self.core.shard.view().is_serial(&request.key));
         let slot = (!is_large && !waits_for_key && !is_serial).then(|| self.admission.limit.acquire(now.mono_us));
-        let call = ClientRequest { ticket: self.ticket(), request, terms, sole: reply.is_sole() };
+        let ticket = self.ticket();
+        match reply.lease_until_us() {
+            // A serial command has only its deadline.
+            Some(until_us) if is_serial => request.timeout_us = request.timeout_us.min(until_us - now.mono_us),
+            Some(until_us) => self.core.shard.extend_lease(ticket, until_us),
+            None => {}
+        }
+        let call = ClientRequest { ticket, request, terms, sole: reply.is_sole() };
         let trace = self.observer.as_mut().and_then(|it| it.start_client(&call, is_serial, reply, now.mono_us, out));
         self.additions.start(call.ticket, &call.request, call.terms.as_deref(), now.mono_us);
         self.replies.insert(
