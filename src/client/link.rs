@@ -123,6 +123,9 @@ const STUCK_BYTES_MAX: u64 = 16 << 10;
 
 /// One in this many requests of a link renews the round trip for its leases.
 const ROUND_TRIP_SAMPLING: u64 = 31;
+/// A write has a lease only this soon after an answered request. Otherwise the node could underestimate its transit delay by more
+/// than the lease's margin.
+const MEASURED_MS: u64 = 30_000;
 /// A larger write has no lease, because it may take that long to arrive.
 const LEASED_BYTES_MAX: usize = 16 << 10;
 /// A write leaves its node after this many steps of its lease without a packet. The first of them ends with a ping.
@@ -196,6 +199,8 @@ pub(crate) struct LinkState {
     answers: AtomicU64,
     /// A decaying maximum of recent reply latencies, in microseconds.
     slowest_us: AtomicU64,
+    /// The age of the link up to which the node measures transit delays well enough for leases.
+    measured_until_ms: AtomicU64,
     /// The transport's round trip, as sampled for a recent write.
     round_trip_us: AtomicU64,
     /// The age of the link at its latest ping, in shortest steps of a lease.
@@ -217,6 +222,7 @@ impl LinkState {
             last_event_ticket: AtomicU64::new(0),
             answers: AtomicU64::new(0),
             slowest_us: AtomicU64::new(0),
+            measured_until_ms: AtomicU64::new(0),
             round_trip_us: AtomicU64::new(0),
             pinged_step: AtomicU64::new(0),
             over: OnceLock::new(),
@@ -394,14 +400,16 @@ impl Link {
     ) -> Result<Received, CallFailure> {
         let number = self.shared.next_ticket.fetch_add(1, Ordering::Relaxed);
         let (built, skipped_ms) = (entropy::instant(), self.shared.skipped_ms.load(Ordering::Relaxed));
-        let id = transit::ticket(number, (built - self.shared.created).as_millis() as u64 + skipped_ms);
+        let age_ms = (built - self.shared.created).as_millis() as u64;
+        let id = transit::ticket(number, age_ms + skipped_ms);
         let outgoing: Outgoing = build_message(id).into();
         let expires_after = match &outgoing.message {
             ClientMessage::Request { request, .. } => Duration::from_micros(request.timeout_us),
             _ => Duration::ZERO,
         };
         let Some(frame) = outgoing.encode(self.wire.version()) else { return Ok(Received::not_finalized(id)) };
-        let lease = self.lease(number, frame.len(), limits);
+        let is_measured = age_ms < self.shared.measured_until_ms.load(Ordering::Relaxed);
+        let lease = self.lease(number, frame.len(), limits).filter(|_| is_measured);
         let frame = match lease {
             Some(lease) => codec::encode_v7(&ClientMessageV7::Leased { lease_us: lease.lease_us(), frame }),
             None => frame,
@@ -434,6 +442,9 @@ impl Link {
         match waited {
             Ok(Ok(received)) => {
                 self.shared.handle_answer(began.elapsed());
+                if !expires_after.is_zero() {
+                    self.shared.measured_until_ms.store(age_ms + MEASURED_MS, Ordering::Relaxed);
+                }
                 if is_expired_in_transit(&received.message) && built.elapsed() < expires_after {
                     self.shared.skip_clock(skipped_ms);
                 }
@@ -610,6 +621,7 @@ mod tests {
             let frames = Arc::new(Mutex::new(Vec::new()));
             let wire = Acknowledges { version, is_live, frames: frames.clone() };
             let link = Link::new(Box::new(wire), Arc::new(LinkState::new(16, 1 << 20)));
+            link.shared.measured_until_ms.store(u64::MAX, Ordering::Relaxed);
             let (longest, began) = (Duration::from_millis(if leaves { 60_000 } else { 300 }), entropy::instant());
             let write = |ticket| ClientMessage::Request { ticket, request: Request::new(Key::new("k"), Op::Delete) };
             let result = link.call(write, WaitLimits { longest, failover: Failover::AfterLease }).await;

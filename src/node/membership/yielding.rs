@@ -101,7 +101,7 @@ impl Yielding {
     /// Takes this node's condition. Call it every [`TICK_US`](super::TICK_US).
     pub fn update(&mut self, condition: Condition) {
         self.condition = condition;
-        self.own.version.0 = condition.generation;
+        self.has_news |= std::mem::replace(&mut self.own.version.0, condition.generation) != condition.generation;
         self.own.nearest_us = condition.nearest_us.map_or(0, |us| u32::try_from(us.max(1)).unwrap_or(u32::MAX));
         self.own.is_empty &= condition.is_catching_up;
         self.contrary_ticks = if self.seems_slow() == self.is_slow { 0 } else { self.contrary_ticks + 1 };

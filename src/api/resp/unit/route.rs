@@ -121,7 +121,7 @@ impl Routed {
         let is_unknown = first.result.as_ref().is_err_and(|error| *error == attempt_unknown()) && self.has_version_9();
         self.sender.backend.member().filter(|_| is_unknown).is_some_and(|node| {
             let view = node.view();
-            let mut owners = view.coordinators(view.partition_of(&key.bytes));
+            let mut owners = view.owners(view.partition_of(&key.bytes));
             owners.any(|owner| !view.is_up(owner) || node.health().is_unresponsive(owner))
         })
     }
