@@ -55,7 +55,7 @@ impl Consistency {
         self.zones > 1 || exceeds(self.write) || self.durable.is_some_and(exceeds)
     }
 
-    /// Returns true if neither level asks for an owner in another zone, so that each zone orders its own clients' requests.
+    /// Returns true if neither level asks for an owner in another zone.
     pub(crate) fn stays_in_zone(&self) -> bool {
         self.write == Level::LocalQuorum && matches!(self.read, Level::LocalQuorum | Level::Count(1))
     }

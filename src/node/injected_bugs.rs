@@ -269,7 +269,8 @@ injected_bugs! {
     SentRoundsJoined = 187, "sent_rounds_joined": "a request uses only a question that was sent after its arrival";
     RollbacksKeepDots = 132, "rollbacks_keep_dots": "a bundle that is rolled back leaves no dot";
     OwnersNotProbed = 133, "owners_not_probed": "a bundle goes only to an owner that was just heard";
-    LocalQuorumsLeaveZone = 239, "local_quorums_leave_zone": "a request at local-quorum has its first owner in its client's zone";
+    ZoneVouchersUncompared = 238, "zone_vouchers_uncompared": "a first owner has all writes for which its client's zone vouches";
+    ZoneRepliesUnchecked = 239, "zone_replies_unchecked": "a reply from another zone waits until the client's zone has its write";
     ExpiredLeasesWrite = 157, "expired_leases_write": "a request creates no write and takes no timestamp after its lease";
     SendersTakeOverAlone = 158, "senders_take_over_alone": "the next owner takes over only if the first answers no relay either";
     StampsIgnored = 134, "stamps_ignored": "transactions get all their keys in the order of their final stamps";

@@ -11,6 +11,7 @@ use super::message::{Body, Ticket};
 use super::sequence;
 use super::serial::SerialBody;
 use super::write_batch::{SharedAck, WriteBatch};
+use super::zone::ZoneBody;
 use crate::data::clock::Stamp;
 use crate::data::context::Context;
 use crate::data::id::{Dot, OpId, Partition};
@@ -91,6 +92,11 @@ pub(crate) enum LevelBody {
     /// The sorted hashes of the keys that the sender still coordinates, although the receiver has overtaken it. `None` stands
     /// for all keys. Needs cluster version 9.
     KeysInUse(Option<Vec<u64>>),
+    /// Concerns the forwarded request with this ticket. Needs cluster version 9.
+    Zone {
+        ticket: Ticket,
+        body: ZoneBody,
+    },
 }
 
 /// A write that must not run on a confirmed copy if another owner has applied it.

@@ -45,3 +45,4 @@ pub(crate) mod unit;
 pub(crate) mod users;
 pub(crate) mod validity;
 pub(crate) mod write_batch;
+pub(crate) mod zone;

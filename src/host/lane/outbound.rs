@@ -23,6 +23,7 @@ use crate::wire::message::{Body, Refusal, Rows, row_bytes};
 use crate::wire::peer_frame::{MessageBatch, PeerFrame};
 use crate::wire::serial::{Forwarded, Question, SerialBody};
 use crate::wire::shard_message::Message;
+use crate::wire::zone::ZoneBody;
 
 /// Messages to the same peer are packed into frames of about this size.
 const FRAME_MESSAGES_BYTES: usize = 128 << 10;
@@ -230,6 +231,9 @@ fn encoded_size(message: &Message) -> usize {
     match message.level() {
         Some(LevelBody::Writes(batch)) => return batch.writes.iter().map(|write| 64 + write.delta.bytes()).sum(),
         Some(LevelBody::Acknowledged(_)) => return 64,
+        Some(LevelBody::Zone { body: ZoneBody::Reply { response, .. }, .. }) => {
+            return 1024 + response.result.as_ref().map_or(0, reply_bytes);
+        }
         Some(LevelBody::Forwarding(passed)) => {
             let reply = passed.response().and_then(|response| response.result.as_ref().ok());
             let request_bytes = passed.request().map_or(0, |it| it.key.bytes.len() + it.op.payload_bytes());

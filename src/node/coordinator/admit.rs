@@ -224,6 +224,7 @@ impl Coordinator {
             return self.forward_first(cx, running, to);
         }
         running.stage = Stage::Starting;
+        let Some(running) = self.pass_zone_vouchers(cx, running) else { return Ok(()) };
         self.begin(cx, running)
     }
 

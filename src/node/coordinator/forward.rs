@@ -107,7 +107,9 @@ impl Coordinator {
         if let Some(bounded) = &running.bounded {
             let body = LevelBody::Forward { ticket, request: Box::new(request), bounds: bounded.bounds.clone() };
             cx.out.send_level(to, running.partition, body);
-        } else if let Some(seen) = running.voucher(cx)? {
+        } else if !running.ask_zone_to_vouch(cx, to, ticket)?
+            && let Some(seen) = running.voucher(cx)?
+        {
             let body = LevelBody::VouchedForward { ticket, request: Box::new(request), seen };
             cx.out.send_level(to, running.partition, body);
         } else {

@@ -169,6 +169,8 @@ pub struct Coordinator {
     light_writes: write::light_write::LightWrites,
     ack_queue: write::ack_queue::AckQueue,
     vouchers: confirm::voucher::Vouchers,
+    zone_vouchers: confirm::zone_voucher::ZoneVouchers,
+    zone_replies: confirm::zone_reply::ZoneReplies,
     /// The requests that wait for the decision about a serial write to their key.
     awaiting_decisions: Vec<Ticket>,
     pub(super) peers: Health,
@@ -210,6 +212,8 @@ impl Coordinator {
             light_writes: Default::default(),
             ack_queue: Default::default(),
             vouchers: Default::default(),
+            zone_vouchers: Default::default(),
+            zone_replies: Default::default(),
             awaiting_decisions: Vec::new(),
             peers: Health::default(),
             next: first,
@@ -258,6 +262,8 @@ impl Coordinator {
             .chain(units)
             .chain(self.unanswered.due_us())
             .chain(self.contacts.due_us())
+            .chain(self.zone_vouchers.due_us)
+            .chain(self.zone_replies.due_us)
             .chain(self.successions.due_us())
             .min()
     }
@@ -315,7 +321,7 @@ impl Coordinator {
         self.light_writes.fail_all(out, &error(true));
         self.wakes.clear();
         self.busy.clear();
-        (self.units, self.questions) = Default::default();
+        (self.units, self.questions, self.zone_vouchers, self.zone_replies) = Default::default();
     }
 
     fn ticket(&mut self) -> Ticket {

@@ -315,7 +315,7 @@ pub enum Stage {
     },
     /// The request waits until this node's clock has reached the time of its session token, or for a serial decision.
     AwaitingClock,
-    /// The request waits for the answers of a round.
+    /// The request waits for the answers of a round, or for the vouchers of its client's zone.
     Confirming,
     /// A bundle waits for the replication of its writes.
     Settling,

@@ -18,6 +18,8 @@ const STALL_US: u64 = 100_000;
 impl Coordinator {
     pub(crate) fn handle_deadlines(&mut self, cx: &mut RequestContext) -> Result<(), StoreError> {
         self.advance_searches(cx);
+        self.advance_zone_vouchers(cx)?;
+        self.advance_zone_replies(cx)?;
         self.wake_rounds(cx)?;
         self.promote_light_writes(cx, cx.now.mono_us);
         self.park_queued_writes(cx.now.mono_us);

@@ -1,30 +1,21 @@
-//! Keeps a request at `LocalQuorum` in its client's zone, which has a first owner of its own for each key.
+//! Decides which requests at `LocalQuorum` stay in their client's zone, and which take that zone's vouchers along.
 //!
-//! A coordinator in another zone would have to read from the client's zone and write back to it. Every kind of request
-//! follows the same order, so the pops, conditional writes and units of one zone still run in sequence.
+//! A key has one first owner for all zones, or two zones could pop one job. Only a plain removal prefers its own zone.
 
 use smallvec::SmallVec;
 
 use super::RequestContext;
+use super::forwarding::has_leases;
 use super::request::InFlightRequest;
-use super::retry::attempts::Earlier;
-use crate::data::choices::Rule;
 use crate::data::consistency::Level;
 use crate::data::id::NodeId;
-use crate::node::injected_bugs::InjectedBug;
-use crate::ring::record::PROVENANCE_VERSION;
+use crate::wire::unit::Action;
 
 impl InFlightRequest {
-    fn stays_in_zone(&self, cx: &RequestContext) -> bool {
-        self.request.consistency.stays_in_zone()
-            && cx.view.version() >= PROVENANCE_VERSION
-            && cx.options.planted != InjectedBug::LocalQuorumsLeaveZone
-    }
-
     /// Returns true if `owner` coordinates the request only after all owners in the client's zone.
     pub(super) fn is_remote_owner(&self, cx: &RequestContext, owner: NodeId) -> bool {
         let is_local_removal = self.needs.is_plain_removal() && self.request.consistency.write == Level::LocalQuorum;
-        (is_local_removal || self.stays_in_zone(cx)) && cx.view.zone_of(owner) != self.zone(cx)
+        is_local_removal && cx.view.zone_of(owner) != self.zone(cx)
     }
 
     /// Returns the key's owners in the order in which they coordinate this request.
@@ -34,18 +25,26 @@ impl InFlightRequest {
         owners
     }
 
-    /// Returns true if a unit's command seeks an earlier attempt only in its local quorum. A transaction with an operation ID
-    /// would otherwise wait for the other zones once for each write.
-    pub(super) fn seeks_attempt_in_zone(&self, cx: &RequestContext) -> bool {
-        self.request.consistency.read == Level::LocalQuorum
-            && self.stays_in_zone(cx)
-            && self.lock_id().is_some()
-            && self.earlier != Earlier::Unanswered
+    /// Returns the key's owners in the client's zone that are up.
+    pub(super) fn zone_owners(&self, cx: &RequestContext) -> SmallVec<[NodeId; 4]> {
+        let is_near = |owner: &NodeId| cx.view.zone_of(*owner) == self.zone(cx) && cx.view.is_up(*owner);
+        cx.view.owners(self.partition).filter(is_near).collect()
     }
 
-    /// Returns true if the request's levels, or those of its key's policy, let every zone coordinate pops of the key.
-    pub(super) fn has_first_owner_per_zone(&self, cx: &RequestContext) -> bool {
-        let rule = cx.view.policy_of(&self.request.key).map(|policy| policy.rule);
-        self.stays_in_zone(cx) || matches!(rule, Some(Rule::Levels(chosen)) if chosen.write == Some(Level::LocalQuorum))
+    /// Returns true if the owners in the client's zone send their vouchers to `coordinator`. Both the sender and the coordinator
+    /// evaluate this. A voucher would not show a later attempt, so the request must be the only one until its lease ends.
+    #[inline]
+    pub(super) fn takes_zone_vouchers(&self, cx: &RequestContext, coordinator: NodeId) -> bool {
+        self.request.consistency.stays_in_zone()
+            && cx.view.zone_of(coordinator) != self.zone(cx)
+            && has_leases(cx)
+            && !cx.view.is_changing()
+            && self.request.fresh
+            && (self.is_sole() || self.lease.is_exclusive)
+            && self.bounded.is_none()
+            && match self.unit.action.as_deref() {
+                Some(action) => matches!(action, Action::Run(_) | Action::Bundle(_)),
+                None => self.needs.has_pre_read(),
+            }
     }
 }

@@ -8,6 +8,7 @@ use crate::wire::levels::{LevelBody, RecentReply};
 use crate::wire::message::{Body, Role, Ticket};
 use crate::wire::serial::SerialBody;
 use crate::wire::shard_message::Message;
+use crate::wire::zone::ZoneBody;
 
 /// Whether a question and its answer measure the peer's latency.
 #[derive(Clone, Copy)]
@@ -54,6 +55,7 @@ pub(super) fn as_answer(message: &Message) -> Option<Timing> {
         (_, Some(LevelBody::RoundReply { reply, .. })) if reply.lanes > 0 => Some(Timing::Prompt(reply.round)),
         (Some(Body::ScanReply { page: Ok(_), .. }), _)
         | (_, Some(LevelBody::Forwarding(Forwarding { leg: Leg::Direct, body: ForwardingBody::Clock { .. } })))
+        | (_, Some(LevelBody::Zone { body: ZoneBody::Reply { .. }, .. }))
         | (_, Some(LevelBody::EarlyReply(_) | LevelBody::RecentReply(RecentReply::Found { .. })))
         | (_, Some(LevelBody::Serial(SerialBody::Reply { .. } | SerialBody::Report { .. })))
         | (_, Some(LevelBody::Serial(SerialBody::Pong | SerialBody::NoRoom))) => Some(Timing::Untimed),

@@ -110,7 +110,7 @@ fn is_plain(Outgoing { traffic, message, .. }: &Outgoing) -> bool {
             LevelBody::Probe(_) | LevelBody::ProbeReply(_) => true,
             LevelBody::Round { .. } | LevelBody::RoundReply { .. } => true,
             LevelBody::AskContext { .. } | LevelBody::Context { .. } => true,
-            LevelBody::VouchedForward { .. } | LevelBody::EarlyReply(_) => true,
+            LevelBody::VouchedForward { .. } | LevelBody::EarlyReply(_) | LevelBody::Zone { .. } => true,
             LevelBody::Writes(_) | LevelBody::Acknowledged(_) => true,
             LevelBody::Flush { news, .. } => matches!(news, FlushNews::Pause(_) | FlushNews::Busy | FlushNews::Drained),
         },

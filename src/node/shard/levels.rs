@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use super::Shard;
 use crate::data::clock::Now;
-use crate::data::id::{NodeId, Partition};
+use crate::data::context::Context;
+use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{Key, Request, Response};
 use crate::data::terms::{Proof, Terms, TermsError};
 use crate::node::coordinator::unit::bundle::Interpreter;
@@ -19,6 +20,7 @@ use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::storage::StoreError;
 use crate::wire::levels::{AskedOperation, Bounds, LevelBody, LevelMessage, Probe};
 use crate::wire::message::{PeerMessage, Ticket};
+use crate::wire::zone::ZoneBody;
 
 impl Shard {
     /// Makes the session tokens of this shard's replies fold at `count` entries, so that short tests reach the floor.
@@ -173,6 +175,10 @@ impl Shard {
             LevelBody::Forwarding(message) => {
                 return self.handle_forwarding(now, (from, partition), message, overlay, out);
             }
+            LevelBody::Zone { .. } if epoch != self.view.epoch() => return Ok(()),
+            LevelBody::Zone { ticket, body } => {
+                return self.handle_zone_message(now, (from, partition, ticket), body, overlay, out);
+            }
             LevelBody::EarlyReply(early) => {
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
                 return coordinator.take_early_reply(&mut cx, (from, partition), early);
@@ -211,6 +217,46 @@ impl Shard {
         };
         out.send_level(from, partition, reply);
         Ok(())
+    }
+
+    fn handle_zone_message(
+        &mut self,
+        now: Now,
+        (from, partition, ticket): (NodeId, Partition, Ticket),
+        body: ZoneBody,
+        overlay: &mut Overlay,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
+        let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
+        match body {
+            ZoneBody::AskVoucher { coordinator: to, op_id } => {
+                let body = ZoneBody::Voucher { sender: from, seen: self.voucher(partition, op_id, overlay)? };
+                out.send_level(to, partition, LevelBody::Zone { ticket, body });
+            }
+            ZoneBody::Voucher { sender, seen } => coordinator.take_zone_voucher(&cx, from, (sender, ticket), seen),
+            ZoneBody::Reply { response, seen } => coordinator.hold_zone_reply(&mut cx, from, ticket, *response, &seen),
+            ZoneBody::Await(seen) => coordinator.await_dots(&cx, (from, partition, ticket), seen),
+            ZoneBody::Stored => coordinator.take_zone_ack(&mut cx, from, ticket)?,
+        }
+        Ok(())
+    }
+
+    /// Returns the context that a round would get from this node for the first attempt of `op_id`.
+    fn voucher(
+        &mut self,
+        partition: Partition,
+        op_id: Option<OpId>,
+        overlay: &Overlay,
+    ) -> Result<Option<Context>, StoreError> {
+        self.replica.state(overlay, partition)?;
+        let (epoch, probe) = (self.view.epoch(), Probe { round: 0, digests: [(partition, None)].into() });
+        let operation = op_id.map(|op_id| AskedOperation { partition, op_id, is_retry: false });
+        Ok(match self.answer_round(epoch, &probe, operation.as_slice(), overlay)? {
+            LevelBody::RoundReply { reply, known } if known.is_empty() => {
+                reply.contexts.into_iter().find_map(|(_, seen)| seen)
+            }
+            _ => None,
+        })
     }
 
     /// Answers the question of a round that a peer has sent in `epoch`.

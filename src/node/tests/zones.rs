@@ -1,20 +1,35 @@
-//! At `LocalQuorum`, each zone has its own first owner, so no request waits for another zone.
+//! At `LocalQuorum`, a key has one first owner for all zones, and a request reaches it with one round trip.
 
 use super::{Cluster, ROUND_TRIP_US, put, text};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::list::{End, ListOp};
-use crate::data::op::{DeadlineCondition, Op, Reply, Request, Response};
+use crate::data::op::{Condition, DeadlineCondition, Op, Reply, Request, Response, SetExpiry};
 use crate::data::terms::Terms;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::io::ShardOptions;
+use crate::node::io::{RequestTicket, ShardOptions};
 use crate::ring::record::OUTCOMES_VERSION;
 use crate::wire::unit::{Action, Claim, Envelope, LockId};
 
 const LOCAL: Consistency = Consistency { read: Level::LocalQuorum, write: Level::LocalQuorum, ..Consistency::ONE };
 
-/// Starts two owners in one zone, and an owner and a fallback node in the other.
-fn two_zones() -> Cluster {
-    Cluster { delay_us: ROUND_TRIP_US / 2, ..Cluster::of(&["a", "a", "b", "b"], 1) }
+/// Starts the first owner alone in one zone. The other zone has the owners 1 and 2, and the fallback node 3.
+fn two_zones(planted: InjectedBug) -> Cluster {
+    let start = |alone: usize| Cluster::of(&[0, 1, 2, 3].map(|at| if at == alone { "a" } else { "b" }), 1);
+    let mut cluster = (0..4).map(start).find(|it| it.view.zone_name(it.nodes[0].0) == "a").unwrap();
+    cluster.nodes =
+        cluster.nodes.iter().map(|(id, ..)| cluster.boot(ShardOptions { planted, ..ShardOptions::new(*id) })).collect();
+    cluster.wait(5);
+    cluster.delay_us = ROUND_TRIP_US / 2;
+    // The nodes measure their round trips.
+    for node in (0..4).cycle().take(40) {
+        cluster.run(node, "other", append());
+    }
+    settle(&mut cluster);
+    cluster
+}
+
+fn settle(cluster: &mut Cluster) {
+    (0..100).for_each(|_| cluster.tick(5));
 }
 
 fn push() -> Op {
@@ -25,75 +40,122 @@ fn pop() -> Op {
     ListOp::Pop { end: End::Left, count: 1 }.into_op()
 }
 
-#[track_caller]
-fn call_in_zone(cluster: &mut Cluster, node: usize, request: Request) -> Response {
-    let began_us = cluster.now.mono_us;
-    let (response, _) = cluster.call(node, request, Terms::default());
-    assert!(cluster.now.mono_us - began_us < ROUND_TRIP_US / 2, "node {node} has waited for the other zone");
-    response
+fn job() -> Reply {
+    Reply::Members(vec!["job".into()])
+}
+
+fn append() -> Op {
+    Op::Append { value: "x".into() }
+}
+
+fn claim() -> Op {
+    Op::Set { value: "v".into(), expiry: SetExpiry::Never, condition: Condition::Absent, old: false }
+}
+
+fn send(cluster: &mut Cluster, node: usize, key: &str, op: Op) -> RequestTicket {
+    let request = cluster.request(key, op, LOCAL);
+    cluster.submit(node, request, Terms::default())
+}
+
+/// Returns the response to a request, and its round trips between the zones.
+fn timed(cluster: &mut Cluster, node: usize, key: &str, op: Op) -> (Response, u64) {
+    let (began_us, ticket) = (cluster.now.mono_us, send(cluster, node, key, op));
+    (cluster.answer(ticket).0, (cluster.now.mono_us - began_us + ROUND_TRIP_US / 2) / ROUND_TRIP_US)
 }
 
 #[test]
-fn expiries_pushes_and_pops_wait_for_no_other_zone() {
+fn a_command_takes_one_round_trip_if_its_first_owner_is_in_another_zone() {
+    let mut cluster = two_zones(InjectedBug::None);
     for node in 0..4 {
-        let mut cluster = two_zones();
         let at_ms = Some(cluster.now.wall_ms + 60_000);
         for (key, op, reply) in [
-            ("k", put("v"), Reply::Bool(true)),
+            ("k", claim(), Reply::Bool(true)),
+            ("k", claim(), Reply::Bool(false)),
             ("k", Op::SetDeadline { at_ms, condition: DeadlineCondition::Always }, Reply::Bool(true)),
             ("k", Op::GetExpire { at_ms: Some(None) }, text("v")),
             ("queue", push(), Reply::Integer(1)),
-            ("queue", pop(), Reply::Members(vec!["job".into()])),
+            ("queue", pop(), job()),
         ] {
-            let request = cluster.request(key, op, LOCAL);
-            assert_eq!(call_in_zone(&mut cluster, node, request).result, Ok(reply));
+            let (Response { result, receipt }, trips) = timed(&mut cluster, node, &format!("{key}{node}"), op);
+            assert_eq!((result, trips), (Ok(reply), u64::from(node > 0)), "node {node}");
+            assert_eq!(receipt.coordinator, Some(cluster.nodes[0].0));
+            assert!(node == 0 || receipt.missing.is_empty(), "{receipt:?}");
+            settle(&mut cluster);
         }
     }
 }
 
 #[test]
-fn a_unit_waits_for_no_other_zone_even_if_it_may_be_a_retry() {
-    for (node, fresh) in (0..4).flat_map(|node| [(node, true), (node, false)]) {
-        let mut cluster = two_zones();
-        let lock = Action::LockAndConfirm { unit: 1, claim: Claim::Firm, waited_us: 0, wait_us: 0 };
-        let request = Request { op_id: None, ..cluster.request("k", lock.into_op(), LOCAL) };
-        let grantor = call_in_zone(&mut cluster, node, request).receipt.coordinator.unwrap();
-        let op = Envelope { action: Action::Run(LockId { unit: 1, node: grantor }), op: push() }.into_op();
-        let request = Request { fresh, ..cluster.request("k", op, LOCAL) };
-        assert_eq!(call_in_zone(&mut cluster, node, request).result, Ok(Reply::Integer(1)));
-    }
-}
-
-/// Returns the number of nodes that coordinate the pops of all nodes' clients.
-fn first_owners(mut cluster: Cluster, consistency: Consistency) -> usize {
-    let mut coordinators = Vec::new();
-    for node in 0..4 {
-        let request = cluster.request("k", pop(), consistency);
-        coordinators.push(cluster.call(node, request, Terms::default()).0.receipt.coordinator.unwrap());
-    }
-    coordinators.sort_unstable();
-    coordinators.dedup();
-    coordinators.len()
+fn a_command_sees_a_write_of_its_zone_that_is_still_on_its_way() {
+    let mut cluster = two_zones(InjectedBug::None);
+    assert_eq!(timed(&mut cluster, 2, "k", put("v")).1, 0);
+    let (response, trips) = timed(&mut cluster, 1, "k", append());
+    assert_eq!((response.result, trips), (Ok(Reply::Integer(2)), 1));
 }
 
 #[test]
-fn each_zone_has_one_first_owner() {
-    for (planted, expected) in [(InjectedBug::None, 2), (InjectedBug::LocalQuorumsLeaveZone, 1)] {
-        let mut cluster = two_zones();
-        cluster.nodes = cluster
-            .nodes
-            .iter()
-            .map(|(id, ..)| cluster.boot(ShardOptions { planted, ..ShardOptions::new(*id) }))
-            .collect();
-        cluster.wait(5);
-        assert_eq!(first_owners(cluster, LOCAL), expected, "{planted:?}");
+fn a_write_without_effect_takes_one_round_trip_although_its_zone_lacks_the_cause() {
+    let mut cluster = two_zones(InjectedBug::None);
+    timed(&mut cluster, 0, "k", claim());
+    let (response, trips) = timed(&mut cluster, 1, "k", claim());
+    assert_eq!((response.result, trips), (Ok(Reply::Bool(false)), 1));
+}
+
+#[test]
+fn a_command_under_a_lock_takes_one_round_trip() {
+    let mut cluster = two_zones(InjectedBug::None);
+    let lock = Action::LockAndConfirm { unit: 1, claim: Claim::Firm, waited_us: 0, wait_us: 0 };
+    let request = Request { op_id: None, ..cluster.request("k", lock.into_op(), LOCAL) };
+    assert_eq!(cluster.call(1, request, Terms::default()).0.result, Ok(Reply::Bool(true)));
+    for (op, reply) in [(push(), Reply::Integer(1)), (pop(), job())] {
+        settle(&mut cluster);
+        let op = Envelope { action: Action::Run(LockId { unit: 1, node: cluster.nodes[0].0 }), op }.into_op();
+        let (response, trips) = timed(&mut cluster, 1, "k", op);
+        assert_eq!((response.result, trips), (Ok(reply), 1));
     }
 }
 
 #[test]
-fn a_quorum_read_or_an_earlier_cluster_version_keeps_one_first_owner() {
-    assert_eq!(first_owners(two_zones(), Consistency { read: Level::Quorum, ..LOCAL }), 1);
-    let mut cluster = two_zones();
-    cluster.set_version(OUTCOMES_VERSION);
-    assert_eq!(first_owners(cluster, LOCAL), 1);
+fn one_client_of_all_zones_wins_at_every_cluster_version() {
+    for version in [None, Some(OUTCOMES_VERSION)] {
+        let mut cluster = two_zones(InjectedBug::None);
+        version.into_iter().for_each(|version| cluster.set_version(version));
+        timed(&mut cluster, 0, "queue", push());
+        for (key, op, won) in
+            [("lock", claim(), Reply::Bool(true)), ("queue", pop(), job()), ("log", append(), Reply::Integer(4))]
+        {
+            settle(&mut cluster);
+            let tickets = [3, 2, 1, 0].map(|node| send(&mut cluster, node, key, op.clone()));
+            let replies = tickets.map(|ticket| cluster.answer(ticket).0.result.unwrap());
+            assert_eq!(replies.iter().filter(|reply| **reply == won).count(), 1, "{replies:?}");
+        }
+    }
+}
+
+#[test]
+fn a_first_owner_that_has_missed_a_write_reads_the_zone() {
+    for (planted, length) in [(InjectedBug::None, 2), (InjectedBug::ZoneVouchersUncompared, 1)] {
+        let mut cluster = Cluster { repairs: false, cut: [(2, 0)].into(), ..two_zones(planted) };
+        timed(&mut cluster, 2, "k", put("v"));
+        cluster.cut.clear();
+        assert_eq!(timed(&mut cluster, 1, "k", append()).0.result, Ok(Reply::Integer(length)));
+    }
+}
+
+#[test]
+fn a_reply_waits_for_a_fallback_node_if_an_owner_in_the_zone_misses_the_write() {
+    for planted in [InjectedBug::None, InjectedBug::ZoneRepliesUnchecked] {
+        let mut cluster = Cluster { repairs: false, cut: [(0, 2)].into(), ..two_zones(planted) };
+        let (Response { result, receipt }, _) = timed(&mut cluster, 1, "k", push());
+        assert_eq!((result, cluster.key_rows(2)), (Ok(Reply::Integer(1)), 0));
+        assert_eq!(receipt.missing.contains(&cluster.nodes[2].0), planted == InjectedBug::None);
+    }
+}
+
+#[test]
+fn a_durable_write_waits_for_its_fsyncs() {
+    let mut cluster = two_zones(InjectedBug::None);
+    let request = cluster.request("k", push(), Consistency { durable: Some(Level::LocalQuorum), ..LOCAL });
+    let (Response { result, receipt }, _) = cluster.call(1, request, Terms::default());
+    assert_eq!((result, receipt.acks.iter().filter(|ack| ack.fsynced).count()), (Ok(Reply::Integer(1)), 3));
 }

@@ -164,7 +164,11 @@ impl Runner {
                 break;
             }
             let terms = remaining.steps[0].1.terms;
-            if matches!(turn, Turn::Free { probe: None }) && self.is_remote(&commands[0].key) {
+            // At a local quorum the coordinator decides, because an owner in another zone gets no probe.
+            if matches!(turn, Turn::Free { probe: None })
+                && !terms.consistency.stays_in_zone()
+                && self.is_remote(&commands[0].key)
+            {
                 next = Box::pin(self.probe(&commands[0].key, terms)).await;
                 continue;
             }

@@ -90,6 +90,7 @@ impl Exec {
                 exec.serial_steps.push((at, step));
             } else {
                 step.decide_order(backend)?;
+                step.adopt_local_quorum(backend);
                 exec.steps.push((at, step));
             }
         }

@@ -46,9 +46,9 @@ pub(super) fn has_multi_key_units(backend: &DynBackend) -> bool {
     cluster_version(backend) >= SNAPSHOTS_VERSION
 }
 
-/// Returns the options of the requests for the lock of `key`. The key's policy applies if it decides whether the lock is
-/// in the client's zone, because the owner that grants the lock coordinates the commands.
-pub(super) fn lock_terms(backend: &DynBackend, key: &Key, terms: RequestOptions, own: Choices) -> RequestOptions {
+/// Returns the options of the requests for the lock of `key`. The key's policy applies if it decides whether other zones
+/// must confirm the owner's copy, because the commands wait for the lock's confirmation.
+fn lock_terms(backend: &DynBackend, key: &Key, terms: RequestOptions, own: Choices) -> RequestOptions {
     let Some(node) = backend.member().filter(|node| node.has_policies()) else { return terms };
     let (consistency, _) = node.levels_of(key, terms.consistency, own);
     if consistency.stays_in_zone() == terms.consistency.stays_in_zone() {

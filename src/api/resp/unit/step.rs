@@ -21,7 +21,8 @@ use crate::api::resp::scripts::CacheCommand;
 use crate::api::resp::session::{Client, Server, Session};
 use crate::api::resp::task::Task;
 use crate::data::id::Namespace;
-use crate::data::op::Key;
+use crate::data::op::{Key, Op, Request};
+use crate::data::terms::Terms;
 use crate::host::member::Member;
 use crate::ring::record::RECORD_VERSION;
 
@@ -151,6 +152,24 @@ impl ReadyCommand {
     pub fn decide_order(&mut self, backend: &DynBackend) -> Result<(), ErrorReply> {
         self.order = order::decide(&self.keys, |key| has_policy(backend, key), &self.guarantees, self.leeway)?;
         self.unless_serial.take().filter(|_| self.order != Order::Serial).map_or(Ok(()), |text| Err(text.into()))
+    }
+
+    /// Takes the levels of the key's policy if they are a local quorum, so that the command can share a bundle's round trip.
+    pub fn adopt_local_quorum(&mut self, backend: &DynBackend) {
+        let (Work::Plan(Plan::One(key, ..)) | Work::Timed(Plan::One(key, ..), ..)) = &self.work else { return };
+        let Some(node) = backend.member().filter(|node| node.has_policies()) else { return };
+        if self.order != Order::Eventual
+            || !node.levels_of(key, self.terms.consistency, self.guarantees.own).0.stays_in_zone()
+        {
+            return;
+        }
+        let mut read = Request { consistency: self.terms.consistency, ..Request::new(key.clone(), Op::Exists) };
+        let mut terms = Terms::default();
+        node.complete(&mut read, &mut terms, self.guarantees.own);
+        // A bundle would ignore the policy's maximum age.
+        if terms.max_age_ms.is_none() {
+            self.terms.consistency = read.consistency;
+        }
     }
 
     /// Returns true if the command's requests on `key` run at the level in its `terms`, and at no other.

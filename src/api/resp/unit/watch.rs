@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
 
-use super::locks::{KEYS_AT_ONCE, Locks, lock_terms};
+use super::locks::{KEYS_AT_ONCE, Locks};
 use super::runner::Runner;
 use crate::api::backend::{Backend, has_bug};
 use crate::api::dyn_backend::DynBackend;
@@ -52,7 +52,7 @@ impl Runner {
                 let backend = &routed.sender.backend;
                 let copies = copies_to_meet(backend, weakest(backend, &key, terms, own).read);
                 let contexts =
-                    ask_owners(backend, &key, |node| Action::Context { node }, (copies, None), terms, own).await?;
+                    ask_owners(backend, &key, |node| Action::Context { node }, (copies, None), terms).await?;
                 since = Some(baseline(&contexts, copies));
             }
             let request = execute::request(routed, key.clone(), Op::Exists, &terms, 0);
@@ -110,7 +110,7 @@ impl Runner {
                 copies_to_meet(&routed.sender.backend, weakest(&routed.sender.backend, &key, terms, own).write);
             let ask = |node| Action::Changed { node, since: since.clone() };
             let grantor = locks.as_ref().and_then(|locks| locks.lock_id(&key)).map(|lock_id| lock_id.node);
-            let replies = ask_owners(&routed.sender.backend, &key, ask, (copies, grantor), terms, own).await?;
+            let replies = ask_owners(&routed.sender.backend, &key, ask, (copies, grantor), terms).await?;
             Ok(replies.contains(&Reply::Bool(true)))
         });
         let mut checks = checks.buffer_unordered(KEYS_AT_ONCE);
@@ -137,14 +137,13 @@ fn copies_to_meet(backend: &DynBackend, level: Level) -> usize {
 }
 
 /// Returns the replies of the key's reachable owners, or only of the first `enough` if those agree. Fails if none replies, or
-/// if `required` is an owner and does not. A unit that stays in its zone needs only the replies of that zone's owners.
+/// if `required` is an owner and does not.
 async fn ask_owners(
     backend: &DynBackend,
     key: &Key,
     action: impl Fn(NodeId) -> Action,
     (enough, required): (usize, Option<NodeId>),
     terms: RequestOptions,
-    own: Choices,
 ) -> Result<Vec<Reply>, RequestError> {
     let view = backend.member().ok_or(TermsError::NotFinalized)?.view();
     let (mut asked, mut missing, mut awaited) = (FuturesUnordered::new(), Vec::new(), None);
@@ -154,24 +153,16 @@ async fn ask_owners(
         let ask = || send_action(backend, key, action(owner), terms).map(move |response| (owner, response));
         asked.extend((view.is_up(owner) || required == Some(owner)).then(ask));
     }
-    let stays_in_zone = backend.has_version_9() && lock_terms(backend, key, terms, own).consistency.stays_in_zone();
-    let is_near = |owner: NodeId| stays_in_zone && view.zone_of(owner) == view.zone_of(backend.me());
-    let near = view.owners(view.partition_of(&key.bytes)).filter(|owner| is_near(*owner)).count();
-    let mut near_replies = 0;
     let (mut replies, mut failure) = (Vec::new(), RequestError::Unavailable { needed: 1, reachable: 0, missing });
     while awaited.is_some() || replies.len() < enough || replies.windows(2).any(|pair| pair[0] != pair[1]) {
         let may_end = awaited.is_none() && replies.len() > view.owner_count() / 2;
         let limit = if may_end { STRAGGLER_WAIT } else { Duration::MAX };
         let Ok(Some((owner, response))) = runtime::timeout(limit, asked.next()).await else { break };
         let is_required = awaited.take_if(|awaited| *awaited == owner).is_some();
-        near_replies += usize::from(response.result.is_ok() && is_near(owner));
         match response.result {
             Ok(reply) => replies.push(reply),
             Err(error) if is_required => return Err(error),
             Err(error) => failure = error,
-        }
-        if near > 0 && near_replies == near && awaited.is_none() {
-            break;
         }
     }
     if replies.is_empty() { Err(failure) } else { Ok(replies) }

@@ -58,6 +58,7 @@ use crate::wire::row_digests::{RowDigests, SyncPage};
 use crate::wire::unit::{Action, Claim, Envelope, LockId, Place};
 use crate::wire::users::{UsersMessage, UsersReply, UsersRequest};
 use crate::wire::write_batch::{EncodedDelta, WriteBatch};
+use crate::wire::zone::ZoneBody;
 
 /// Returns a line `name hex` for each sample, and checks that the sample can be decoded again.
 fn pin<T>(name: &str, samples: impl IntoIterator<Item = T>) -> String
@@ -403,6 +404,17 @@ fn forwarding() -> String {
     pin("LevelBody", messages.map(|(leg, body)| LevelBody::Forwarding(Forwarding { leg, body })))
 }
 
+fn zone() -> String {
+    let bodies = [
+        ZoneBody::AskVoucher { coordinator: NodeId(2), op_id: Some(OpId([1; 16])) },
+        ZoneBody::Voucher { sender: NodeId(2), seen: Some(context(8)) },
+        ZoneBody::Reply { response: Box::new(response()), seen: context(8) },
+        ZoneBody::Await(context(8)),
+        ZoneBody::Stored,
+    ];
+    pin("LevelBody", bodies.map(|body| LevelBody::Zone { ticket: 7, body }))
+}
+
 fn increments() -> String {
     let (dot, path) = (Dot { incarnation: Incarnation(4), counter: 5 }, path::Path::new(Component::Counter, "p"));
     let list = vec![TalliedIncrement { op_id: OpId([3; 16]), dot, key: Key::new("k"), path }];
@@ -476,6 +488,7 @@ fn the_samples_of_version_9_keep_their_encodings() {
         write_batch(),
         round(),
         forwarding(),
+        zone(),
         client_failover(),
         pin("LevelBody", [LevelBody::KeysInUse(Some(vec![5]))]),
         successors(),

@@ -78,6 +78,8 @@ enum Asker {
     Retry,
     /// The transaction or script with this ID.
     Unit(u64),
+    /// A first attempt for which the owners in its client's zone have sent vouchers.
+    Zone,
 }
 
 /// A request or a lock that waits for the answers of a round.
@@ -105,7 +107,7 @@ impl Questions {
 }
 
 /// Returns the owners that a read at the request's read level needs, and those that one at its write level would need.
-fn quorums(cx: &RequestContext, running: &InFlightRequest) -> [Quorum; 2] {
+pub(super) fn quorums(cx: &RequestContext, running: &InFlightRequest) -> [Quorum; 2] {
     let consistency = running.request.consistency;
     let at =
         |read| Quorum::read(&Consistency { read, ..consistency }, owners(cx.view, running.partition), running.zone(cx));
@@ -133,6 +135,16 @@ fn has_cached_string(cx: &mut RequestContext, running: &InFlightRequest) -> Resu
 }
 
 impl Confirmation {
+    /// Returns the confirmation that the vouchers of the other owners in `acks` give. All of them have the dots of `shared`.
+    pub(super) fn by_zone(acks: NodeMap<Ack>, shared: Context, epoch: u64, resets: u64) -> Self {
+        let asked = Asked { epoch, resets, by: Asker::Zone };
+        Self::Given(Arc::new(Confirmed { acks, shared: Some(Arc::new(shared)), asked, ends_us: u64::MAX }))
+    }
+
+    pub fn is_by_zone(&self) -> bool {
+        matches!(self, Self::Given(confirmed) if confirmed.asked.by == Asker::Zone)
+    }
+
     /// Returns true if a unit that begins at `now_us` need not ask again.
     pub fn lasts(&self, now_us: u64) -> bool {
         match self {
@@ -183,7 +195,7 @@ impl Confirmed {
 
     /// Returns true if the question was that of one write, and not of a transaction or script.
     pub fn is_for_one_write(&self) -> bool {
-        matches!(self.asked.by, Asker::Write | Asker::Retry)
+        matches!(self.asked.by, Asker::Write | Asker::Retry | Asker::Zone)
     }
 
     /// Returns true if the request's next read phase may use the local replica alone.
@@ -231,9 +243,6 @@ impl Coordinator {
             None if running.request.fresh => Asker::Write,
             None => Asker::Retry,
         };
-        if by == Asker::Retry && running.seeks_attempt_in_zone(cx) {
-            return Ok(Confirmation::Refused);
-        }
         let ([needed, write], alone) = (quorums(cx, running), acks_of(cx, &[]));
         let is_write = matches!(by, Asker::Write | Asker::Retry);
         if needed.met(&alone) {
@@ -357,7 +366,7 @@ impl Coordinator {
                 _ if running.bundle().is_some() => running.confirmation = outcome.clone(),
                 // The client may have retried at another node during the wait, and the owners were not asked about that.
                 Asker::Unit(_) => running.request.fresh &= running.needs.is_read() || running.is_waited_for(cx),
-                Asker::Read | Asker::Write | Asker::Retry => running.confirmation = outcome.clone(),
+                Asker::Read | Asker::Write | Asker::Retry | Asker::Zone => running.confirmation = outcome.clone(),
             }
             running.stage = Stage::Starting;
             self.begin(cx, running)?;

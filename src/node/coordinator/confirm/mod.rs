@@ -4,6 +4,8 @@
 //! `confirmation` to all other requests. A `voucher` saves that round trip, because the owner that
 //! forwards a write sends its context along. `unshared` covers the opposite direction: it finds the writes that only this
 //! copy has. `bounds` compares a copy with a client's session token or maximum age instead.
+//!
+//! `zone_voucher` and `zone_reply` let a request at `LocalQuorum` use a first owner in another zone with one round trip.
 
 pub(super) mod bounds;
 pub(super) mod confirmation;
@@ -11,3 +13,5 @@ pub(super) mod light_read;
 pub(super) mod round;
 pub(super) mod unshared;
 pub(super) mod voucher;
+pub(super) mod zone_reply;
+pub(super) mod zone_voucher;

@@ -84,8 +84,11 @@ impl InFlightRequest {
 
     /// Returns the context that goes along with this request, if this node could give it in answer to a question.
     pub(in crate::node::coordinator) fn voucher(&self, cx: &mut RequestContext) -> Result<Option<Context>, StoreError> {
-        let may_vouch = (self.takes_voucher() || self.bundle().is_some())
-            && self.request.fresh
+        if self.takes_voucher() || self.bundle().is_some() { self.own_context(cx) } else { Ok(None) }
+    }
+
+    pub(super) fn own_context(&self, cx: &mut RequestContext) -> Result<Option<Context>, StoreError> {
+        let may_vouch = self.request.fresh
             && self.undecided.is_none()
             && may_confirm(cx, self.partition)?
             && !self.request.op_id.is_some_and(|op_id| cx.replica.knows_recent(op_id));
@@ -122,6 +125,7 @@ impl Coordinator {
         let Origin::Peer { node, ticket } = running.origin else { return };
         // A durable write waits for the sender's fsync, which its plain acknowledgement would not show.
         let may_answer = running.confirmed.is_some()
+            && !running.may_reply_to_zone()
             && running.takes_voucher()
             && running.request.consistency.durable.is_none()
             && is_small(reply);

@@ -173,8 +173,12 @@ impl Coordinator {
 
     /// Returns true for a pop whose owner may have failed unnoticed, because an unanswered pop fails. The check costs another owner
     /// only the round trip that its voucher saves, and any other node makes it only nearby.
+    /// `LocalQuorum` allows no second round trip to another zone.
     fn needs_sign_of_life(&self, cx: &RequestContext, running: &InFlightRequest, to: NodeId) -> bool {
-        if running.unit.action.is_some() || !running.operation().is_pop() {
+        if running.unit.action.is_some()
+            || !running.operation().is_pop()
+            || running.takes_zone_vouchers(cx, to) && !self.peers.is_late(to)
+        {
             return false;
         }
         let round_trip_us = self.peers.round_trip_us(to);

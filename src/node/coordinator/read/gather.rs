@@ -208,7 +208,7 @@ impl Coordinator {
             mixed: false,
             hedged: demand.is_some(),
             best_effort: is_best_effort,
-            find_prior_attempt: finds_prior_attempt && !running.seeks_attempt_in_zone(cx),
+            find_prior_attempt: finds_prior_attempt,
             searching: NodeSet::default(),
             reread: if skips_digests { Reread::Sent { waiting: NodeSet::default() } } else { Reread::NotSent },
             scope,

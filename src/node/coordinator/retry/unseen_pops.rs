@@ -49,16 +49,14 @@ impl Coordinator {
         self.spread(cx, running, notes)
     }
 
-    /// Returns true if an owner that the pre-read has missed may coordinate pops, because it precedes this node, serves
-    /// another zone or is out of touch. A pop that failed as its owner went away can be recovered for only `window_us`.
+    /// Returns true if an owner that the pre-read has missed may coordinate pops, because it precedes this node or is out of
+    /// touch with it. A pop that failed as its owner went away can be recovered for only `window_us`.
     fn may_miss_pop(&mut self, cx: &RequestContext, running: &InFlightRequest, window_us: u64) -> bool {
         let (mut precedes, mut may_miss) = (true, false);
-        let is_per_zone = running.has_first_owner_per_zone(cx);
         for owner in cx.view.owners(running.partition) {
             precedes &= owner != cx.options.me;
             let has_answered = owner == cx.options.me || running.receipt.acks.iter().any(|ack| ack.node == owner);
-            let serves_other_zone = is_per_zone && cx.view.zone_of(owner) != cx.view.zone_of(cx.options.me);
-            if !has_answered && (precedes || serves_other_zone || !self.hears(cx, owner)) {
+            if !has_answered && (precedes || !self.hears(cx, owner)) {
                 let since_us = *self.unheard_since_us.entry(owner).or_insert(cx.now.mono_us);
                 may_miss |= cx.now.mono_us.saturating_sub(since_us) < window_us;
             }

@@ -95,13 +95,15 @@ impl Coordinator {
         mut running: Box<InFlightRequest>,
         to: NodeId,
     ) -> Result<(), StoreError> {
+        // A probe would be a second round trip to another zone.
+        let skips_probe = running.takes_zone_vouchers(cx, to) && !self.peers.is_late(to);
         if let Some(Action::Bundle(bundle)) = running.unit.action.as_deref_mut()
             && bundle.turn == (Turn::Free { probe: None })
         {
             bundle.turn = Turn::Free { probe: Some(LockId { unit: 0, node: to }) };
             let since_us = cx.now.mono_us.saturating_sub(HEARD_US + self.peers.hedge_us([to], []));
             let is_heard = self.bundles.answered_us.get(&to).is_some_and(|at_us| *at_us >= since_us);
-            let may_send = is_heard && bundle.is_script();
+            let may_send = is_heard && bundle.is_script() || skips_probe;
             if !may_send && cx.options.planted != InjectedBug::OwnersNotProbed {
                 return self.decline(cx, running, Decline::OwnerUnheard);
             }
@@ -180,6 +182,11 @@ impl Coordinator {
         if let (Turn::Held { lock_id, .. }, Some(bundle)) = (turn, running.bundle()) {
             let last_uses = bundle.work.commands().iter().filter(|command| command.releases);
             last_uses.for_each(|command| self.units.release(&command.key, lock_id, cx.now.mono_us));
+        }
+        if let Some((_, first)) = writes.first()
+            && writes.iter().all(|(_, write)| write.running.may_reply_to_zone())
+        {
+            first.running.reply_to_zone(cx, &reply);
         }
         running.receipt = receipt.unwrap_or(running.receipt);
         let ticket = self.ticket();

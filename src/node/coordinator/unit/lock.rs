@@ -414,7 +414,8 @@ impl Coordinator {
                     lock.holder.iter_mut().for_each(|holder| holder.claim = Claim::Running);
                     lock.holder.as_ref().and_then(|holder| holder.before)
                 });
-                running.unit.before_lock = lock.flatten();
+                // A visit revokes only the lock's confirmation, so a command with its own must allow for a visitor's writes.
+                running.unit.before_lock = lock.flatten().filter(|_| !running.confirmation.is_by_zone());
                 if lock.is_some() || cx.options.planted == InjectedBug::LostHoldsUsed {
                     running.unit.has_started = true;
                     return Ok(Some(running));

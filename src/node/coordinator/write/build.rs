@@ -390,6 +390,9 @@ impl Coordinator {
         if running.confirmed.is_some() {
             self.units.note_finished(&mut running, cx.now.mono_us);
         }
+        if running.may_reply_to_zone() && running.unit.part == Part::None {
+            running.reply_to_zone(cx, &reply);
+        }
         let (delta, mut object) = match change {
             Change::New(delta, object) => (delta, object),
             Change::None(payload) => {

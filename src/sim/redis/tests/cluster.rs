@@ -177,10 +177,13 @@ impl Cluster {
 
     /// Starts a cluster in which three of these nodes own each key.
     pub fn of(names: &[&str]) -> Self {
-        let first = Record::first(Layout { partitions: PARTITIONS, ..layout(3, names) });
+        Self::of_record(Record::first(Layout { partitions: PARTITIONS, ..layout(3, names) }))
+    }
+
+    pub fn of_record(first: Record) -> Self {
         let view = Arc::new(View::of_record(&Record { version: LATEST_VERSION, epoch: 1, ..first }).all_up());
         let now = Now { mono_us: 0, wall_ms: WALL_START_MS };
-        let nodes = (0..names.len()).map(|at| Node::start(at, &view, now)).collect();
+        let nodes = (0..view.layout.members.len()).map(|at| Node::start(at, &view, now)).collect();
         let (unanswered, allocations, counts, delays_us, delayed) = Default::default();
         let mut cluster = Self { view, nodes, now, tickets: 0, unanswered, allocations, counts, delays_us, delayed };
         cluster.rest(START_US);

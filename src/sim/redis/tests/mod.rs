@@ -3,6 +3,7 @@
 
 mod cluster;
 mod stamps;
+mod zones;
 
 use crate::wire::write_batch::WRITES_MAX;
 use cluster::{Cluster, Counts};
