@@ -12,7 +12,7 @@
 //! | `A`, `B` | a string and a set with plain writes, which are read with a maximum age |
 //! | `Q`, `R`, `X` | lists (`list_load`) |
 //! | `F` | not a key: fallback levels and policies with levels (`policy_load`) |
-//! | `M`, `D` | not keys: Redis clients (`redis`) |
+//! | `M`, `D`, `T` | not keys: Redis clients (`redis`) |
 
 use std::collections::BTreeMap;
 

@@ -39,6 +39,7 @@ const BASES: [Aim; 8] =
 const AIMED_PPM: u32 = 250_000;
 const WORKLOAD_PPM: u32 = 250_000;
 const FAULT_PPM: u32 = 300_000;
+const SHORT_PAUSES_PPM: u32 = 300_000;
 const MOVES_PPM: u32 = 250_000;
 const BACKUP_PPM: u32 = 120_000;
 /// The share of the seeds with Redis clients in which a further one flushes databases.
@@ -90,6 +91,7 @@ fn combine(random: &Random, draw: &mut Random, hurt_us: u64) -> Scenario {
     // A released `Plan` borrows its letters forever, which costs a few bytes per seed.
     plan.kinds = kinds.leak();
     switch_faults(&mut plan, draw);
+    add_short_pauses(&mut plan, &mut random.fork("pauses"));
     let plan = plan.with_unheard_nodes(draw);
     let layouts = if has_moves { Layouts::Changing } else { Layouts::Fixed };
     Scenario { plan, layouts, has_restore, checks: Checks::All }
@@ -123,6 +125,19 @@ fn switch_faults(plan: &mut Plan, draw: &mut Random) {
         let [node, other] = [0; 2].map(|_: usize| draw.below(plan.nodes as u64) as usize);
         let (at_us, for_us) = (draw.below(plan.hurt_us), draw.between(50_000, 2_000_000));
         plan.faults.push(Fault { at_us, kind, node, other, for_us, draw: draw.draw() });
+    }
+    plan.faults.sort_by_key(|fault| fault.at_us);
+}
+
+/// In some runs, adds pauses around the lengths of a lease and of the silence before a takeover.
+fn add_short_pauses(plan: &mut Plan, draw: &mut Random) {
+    if !draw.chance(SHORT_PAUSES_PPM) {
+        return;
+    }
+    for _ in 0..draw.between(3, 12) {
+        let (node, at_us) = (draw.below(plan.nodes as u64) as usize, draw.below(plan.hurt_us));
+        let for_us = draw.between(50_000, 600_000);
+        plan.faults.push(Fault { at_us, kind: Kind::Pause, node, other: node, for_us, draw: 0 });
     }
     plan.faults.sort_by_key(|fault| fault.at_us);
 }

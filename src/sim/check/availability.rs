@@ -90,7 +90,7 @@ pub(crate) fn check(
         return Ok(());
     }
     let is_split = circle.iter().any(|one| circle.iter().chain([&at]).any(|other| !world.is_reachable(*other, *one)));
-    let is_forwarded = view.owners(partition).next() != Some(world.nodes[at].id);
+    let is_forwarded = view.coordinators(partition).next() != Some(world.nodes[at].id);
     let is_irreversible = call.request.rerun() == Rerun::Irreversible;
     // The random options of a first attempt can also form the report of an unanswered one.
     let is_retry = call.maybe || call.request.clone().take_unknown_attempt();

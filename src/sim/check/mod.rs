@@ -37,6 +37,7 @@ pub(crate) mod full_syncs;
 mod inclusion;
 mod inheritance;
 pub(crate) mod late_writes;
+pub(crate) mod latency;
 pub(crate) mod layouts;
 pub(crate) mod limiters;
 mod lists;

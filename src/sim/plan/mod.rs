@@ -3,6 +3,7 @@
 
 mod families;
 mod levels;
+pub(crate) mod tail;
 
 use super::load::KINDS;
 use super::random::Random;
@@ -132,6 +133,8 @@ named_enum! {
         ListMoves = "list_moves",
         /// Fallback levels and policies with levels, in partitions or under all faults.
         Fallbacks = "fallbacks",
+        /// One fault in a calm cluster, whose clients time every command.
+        Tail = "tail",
     }
 }
 
@@ -279,6 +282,7 @@ impl Plan {
             Aim::Sessions => usual.of_sessions(&mut draw),
             Aim::SessionMoves => usual.of_session_moves(&mut draw),
             Aim::Fallbacks => usual.of_fallbacks(&mut draw),
+            Aim::Tail => usual.of_tail(&mut draw),
             Aim::Lists => usual.of_lists(&mut draw),
             Aim::ListMoves => usual.with_moves(&mut draw).with_lists(&mut draw),
             Aim::Units => usual.of_units(&mut draw),

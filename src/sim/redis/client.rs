@@ -19,7 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(4);
 /// The state that the clients share with the simulation.
 #[derive(Default)]
 pub(super) struct Network {
-    /// New connections, each with a random number that chooses its node.
+    /// New connections, each with a number that chooses its node.
     pub connecting: Vec<(usize, DuplexStream)>,
     pub takes_load: bool,
     /// The commands and replies for the trace.
@@ -99,12 +99,18 @@ impl Client {
         self.stream = None;
     }
 
+    /// Opens a connection with the default options to this node, modulo the number of nodes.
+    pub fn connect_to(&mut self, node: usize) {
+        let (own, other) = tokio::io::duplex(BUFFER_BYTES);
+        lock(&self.network).connecting.push((node, other));
+        self.stream = Some(BufReader::new(own));
+    }
+
     /// Connects to a node that answers, unless the client has a connection.
     pub async fn connect(&mut self) {
         while self.stream.is_none() {
-            let (own, other) = tokio::io::duplex(BUFFER_BYTES);
-            lock(&self.network).connecting.push((self.random.below(1 << 16) as usize, other));
-            self.stream = Some(BufReader::new(own));
+            let node = self.random.below(1 << 16) as usize;
+            self.connect_to(node);
             if self.ask(&format!("TW.CONSISTENCY {}", self.consistency)).await != Value::Text("OK".into()) {
                 self.disconnect();
                 sleep(Duration::from_millis(20)).await;

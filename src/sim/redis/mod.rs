@@ -13,6 +13,7 @@ mod client;
 mod flush_races;
 mod flushes;
 mod node;
+mod timed;
 mod units;
 mod workloads;
 
@@ -24,7 +25,8 @@ use crate::data::id::hash64;
 use crate::data::op::RequestError;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime::SimulatedProcess;
-use crate::sim::plan::Plan;
+use crate::sim::check::latency::{self, Sample};
+use crate::sim::plan::tail::TIMED;
 use crate::sim::random::Random;
 use crate::sim::world::World;
 use check::Record;
@@ -37,7 +39,7 @@ pub(crate) const FLUSHES: u8 = b'o';
 
 /// Returns true if this letter of a plan stands for Redis clients.
 pub(crate) fn is_redis(kind: &u8) -> bool {
-    *kind == FLUSHES || workloads::is_redis(kind)
+    [FLUSHES, TIMED].contains(kind) || workloads::is_redis(kind)
 }
 
 /// The frontends have finished once they have sent no request for this long. A node that recovers a pop pauses for less.
@@ -50,6 +52,8 @@ pub(crate) struct Redis {
     network: Arc<Mutex<Network>>,
     record: Arc<Mutex<Record>>,
     flushes: Arc<Mutex<Flushes>>,
+    /// The timed commands that have ended, and that the checker has yet to see.
+    samples: Arc<Mutex<Vec<Sample>>>,
     /// The frontends of the running nodes.
     frontends: BTreeMap<usize, Frontend>,
     now: Now,
@@ -59,11 +63,19 @@ pub(crate) struct Redis {
 
 impl Redis {
     /// Returns `None` if the plan has no Redis clients.
-    pub fn new(seed: u64, plan: &Plan) -> Option<Self> {
-        plan.kinds.iter().find(|kind| workloads::is_redis(kind))?;
-        let (clients, network, record, flushes, frontends) = Default::default();
+    pub fn new(seed: u64, world: &World) -> Option<Self> {
+        let plan = &world.plan;
+        plan.kinds.iter().find(|kind| workloads::is_redis(kind) || **kind == TIMED)?;
+        let (clients, network, record, flushes, samples, frontends) = Default::default();
         let (random, now) = (Random::new(seed).fork("redis"), Now { mono_us: 0, wall_ms: 0 });
-        let mut redis = Self { random, clients, network, record, flushes, frontends, now, active_us: 0 };
+        let mut redis = Self { random, clients, network, record, flushes, samples, frontends, now, active_us: 0 };
+        if plan.is_timed() {
+            for order in timed::orders(world, &plan.outage()?, &mut redis.random) {
+                let client = redis.client();
+                redis.clients.spawn(timed::run(client, order, redis.samples.clone()));
+            }
+            return Some(redis);
+        }
         for _ in 0..redis.random.between(2, 5) {
             let client = redis.client();
             redis.clients.spawn(workloads::run(client, plan.clone(), redis.record.clone()));
@@ -139,6 +151,9 @@ impl Redis {
         for line in std::mem::take(&mut lock(&self.network).lines) {
             world.trace.mark(&[world.now_us, 8, hash64(line.as_bytes())]);
             world.trace.line(|| format!("{:>10} {line}", world.now_us));
+        }
+        for sample in std::mem::take(&mut *lock(&self.samples)) {
+            latency::check(world, &sample);
         }
         let quiet_us = Some(self.active_us + QUIET_US).filter(|at_us| *at_us > world.now_us);
         let timers = self.frontends.values().filter_map(|frontend| frontend.due_us(world.now_us));

@@ -80,13 +80,17 @@ impl World {
         }
     }
 
+    fn has_random_faults(&self) -> bool {
+        !self.healed && !self.plan.is_timed()
+    }
+
     /// Ingests tables and finishes their installation. Returns `None` if the node has failed or crashed instead.
     fn install_tables(&mut self, at: usize, lane: usize, tables: Tables) -> Option<()> {
         if self.planted == InjectedBug::AdoptedBeforeIngest {
             self.adopt_snapshots(at, lane)?;
         }
         // An ingestion is not atomic, so a crash may leave any part of it.
-        let is_torn = !self.healed && self.chaos.chance(INSTALL_CRASH_PPM);
+        let is_torn = self.has_random_faults() && self.chaos.chance(INSTALL_CRASH_PPM);
         let mut batch = Batch::new();
         for op in &tables.batch {
             if let Op::Put { space, key, value } = op
@@ -103,7 +107,7 @@ impl World {
         }
         let is_synced = self.nodes[at].disk.unsynced() == 0;
         self.note_commit(at, self.nodes[at].lanes[lane].incarnation, &batch, is_synced);
-        if is_torn || !self.healed && self.chaos.chance(INSTALL_CRASH_PPM) {
+        if is_torn || self.has_random_faults() && self.chaos.chance(INSTALL_CRASH_PPM) {
             self.count("sim_installations_interrupted", 1);
             let (power, down_us) = (self.chaos.chance(500_000), self.chaos.between(10_000, 1_000_000));
             self.kill(at, power, down_us);
@@ -149,13 +153,16 @@ impl World {
     /// Some table builds are slow, so that the receiver of a snapshot collects writes of its own.
     fn schedule_job(&mut self, at: usize, lane: usize, rest_us: u64) {
         let builds = matches!(self.nodes[at].lanes[lane].jobs.front(), Some(Job::Build { .. }));
-        let build_us =
-            if builds && !self.healed && self.lanes.chance(500_000) { self.lanes.below(BUILD_US_MAX) } else { 0 };
+        let build_us = if builds && self.has_random_faults() && self.lanes.chance(500_000) {
+            self.lanes.below(BUILD_US_MAX)
+        } else {
+            0
+        };
         self.after_random(at, lane, rest_us + build_us, Background::Job);
     }
 
     fn after_random(&mut self, node: usize, lane: usize, least_us: u64, what: Background) {
-        let longest_us = if self.lanes.chance(20_000) { SLOW_US } else { 2_000 };
+        let longest_us = if self.lanes.chance(20_000) && !self.plan.is_timed() { SLOW_US } else { 2_000 };
         let wait_us = least_us + self.lanes.between(1, longest_us);
         self.after(wait_us, Event::Background { node, lane, process: self.nodes[node].process, what });
     }

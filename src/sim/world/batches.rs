@@ -73,6 +73,7 @@ impl World {
         let inbox = &mut self.nodes[at].lanes[lane].inbox;
         let inputs: Vec<Input> = inbox.drain(..inbox.len().min(INPUTS_MAX)).collect();
         self.begin_batch(at, lane);
+        self.pass_leases(at, lane, &inputs);
         let (facts, admitted) = self.check_inputs((at, lane), &inputs);
         let mut left = inputs.into_iter();
         let prepared = self.prepare(at, lane, facts, |core, now, overlay, out| {

@@ -90,7 +90,9 @@ impl World {
         {
             return self.violate("layouts", message);
         }
+        // A node may release a leased attempt early. The client's retry has no lease, and is checked.
         if let Err(error) = &response.result
+            && !self.leases.contains_key(&ticket)
             && self.levels.terms(ticket).is_none()
             && (plan::needs(call.op()).may_run_twice() || !self.levels.has_fallback(ticket))
             && let Err(message) = availability::check(self, at, call, admitted_us, error)
@@ -176,10 +178,14 @@ impl World {
             let members = self.members();
             node = *self.load.pick(&members);
         }
+        if self.plan.is_timed() {
+            node = self.owner_to_try(&self.history.calls[call], self.history.calls[call].tries);
+        }
         let held = &mut self.history.calls[call];
         held.tries += 1;
         held.given_up = false;
-        if !self.nodes[node].is_running() {
+        // A timed call has a link already, and finds a dead node only by its silence.
+        if !self.nodes[node].is_running() && !self.plan.is_timed() {
             // The connection is refused, so this attempt is never sent.
             return self.try_again(call);
         }
@@ -215,6 +221,7 @@ impl World {
         let input = Input::Request(ClientRequest { ticket, request, terms, sole });
         self.after(wait, Event::Input { to: node, process, input });
         self.after(timeout_us + 100_000, Event::GiveUp { ticket });
+        self.grant_lease(node, ticket);
     }
 
     /// Returns the operation whose current attempt has this ticket, if its client is still waiting.
@@ -268,7 +275,9 @@ impl World {
 
     pub(super) fn try_again(&mut self, call: usize) {
         let held = &self.history.calls[call];
-        if !(held.sole && held.was_sent()) && held.tries < TRIES_MAX && self.load.chance(850_000) {
+        if self.plan.is_timed() && held.tries < TRIES_MAX {
+            self.after(1_000, Event::Try { call });
+        } else if !(held.sole && held.was_sent()) && held.tries < TRIES_MAX && self.load.chance(850_000) {
             let wait = self.load.between(1_000, 200_000);
             self.after(wait, Event::Try { call });
         } else {
@@ -299,6 +308,9 @@ impl World {
             },
             1,
         );
+        if self.plan.is_timed() {
+            return self.check_timed_call(call);
+        }
         let rest_us = if self.levels.is_scripted(Some(client)) { 500 } else { self.plan.rest_us };
         let rest = self.load.below(rest_us);
         self.after(rest, Event::Client { client });

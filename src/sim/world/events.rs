@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+
 use super::background::Background;
 use super::network::Packet;
 use crate::data::id::NodeId;
@@ -69,7 +71,23 @@ pub(super) enum Event {
         of: usize,
         forced: Option<bool>,
     },
+    GossipTick {
+        node: usize,
+        process: u64,
+    },
+    /// A datagram about the members that yield arrives.
+    YieldNotices {
+        to: usize,
+        from: usize,
+        datagram: Bytes,
+    },
     Fault(usize),
+    /// A stopping node has yielded, and exits.
+    Exit {
+        node: usize,
+        process: u64,
+        down_us: u64,
+    },
     /// One crash of a crash loop.
     Crash {
         node: usize,
@@ -107,6 +125,15 @@ pub(super) enum Event {
     Answer {
         ticket: u64,
         response: Response,
+    },
+    /// A native write of a timed plan is due, on a key with this hash tag.
+    TimedCall {
+        tag: u64,
+    },
+    /// The client of a leased attempt may leave its node.
+    LeaseOver {
+        node: usize,
+        ticket: u64,
     },
     GiveUp {
         ticket: u64,

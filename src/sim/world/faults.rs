@@ -11,6 +11,9 @@ use crate::sim::level_load::has_serial;
 use crate::sim::plan::{Fault, Kind, NetworkConditions};
 use crate::storage::Storage;
 
+/// The longest time for which a stopping node yields before it exits.
+const STOPPING_US_MAX: u64 = 200_000;
+
 impl World {
     pub(super) fn inflict(&mut self, fault: &Fault) {
         let Fault { kind, node, other, for_us, draw, .. } = *fault;
@@ -32,19 +35,12 @@ impl World {
                     self.kill(at, true, down_us / 4 + at as u64 * 10_000);
                 }
             }
-            Kind::Restart => {
-                if self.nodes[node].is_running() {
-                    let may_lack = self.nodes[node].shards().any(Shard::may_lack_its_tail);
-                    let is_whole = !may_lack && !self.nodes[node].lost_own_writes;
-                    self.stop(node);
-                    // A node whose store has failed cannot record a clean shutdown.
-                    if self.nodes[node].disk.sync().is_ok() {
-                        self.ghost.synced(node);
-                        self.nodes[node].clean = is_whole;
-                    }
-                    self.after(down_us, Event::Start { node });
-                }
+            Kind::Restart if draw % 2 == 1 && self.nodes[node].is_running() => {
+                self.nodes[node].gossip.is_stopping = true;
+                self.update_yielding(node);
+                self.after(draw % STOPPING_US_MAX, Event::Exit { node, process: self.nodes[node].process, down_us });
             }
+            Kind::Restart => self.restart_cleanly(node, down_us),
             Kind::Wipe => {
                 // The votes of serial commands and of layout changes tolerate a wipe only while all nodes are running.
                 let has_votes = self.moves.is_some() || has_serial(&self.plan);
@@ -72,6 +68,9 @@ impl World {
                         self.after(for_us + 100_000, Event::Notice { at, of: node, forced: None });
                     }
                 }
+            }
+            Kind::Slow if self.plan.is_timed() || draw % 4 == 1 => {
+                self.nodes[node].slow_links_until = self.now_us + for_us
             }
             Kind::Slow => self.nodes[node].slow_until = self.now_us + for_us,
             Kind::Cut => self.cut(node, other, for_us, true),
@@ -127,6 +126,20 @@ impl World {
             }
         }
         self.count(&format!("fault_{}", kind.name()), 1);
+    }
+
+    pub(super) fn restart_cleanly(&mut self, node: usize, down_us: u64) {
+        if self.nodes[node].is_running() {
+            let may_lack = self.nodes[node].shards().any(Shard::may_lack_its_tail);
+            let is_whole = !may_lack && !self.nodes[node].lost_own_writes;
+            self.stop(node);
+            // A node whose store has failed cannot record a clean shutdown.
+            if self.nodes[node].disk.sync().is_ok() {
+                self.ghost.synced(node);
+                self.nodes[node].clean = is_whole;
+            }
+            self.after(down_us, Event::Start { node });
+        }
     }
 
     pub(super) fn cut(&mut self, one: usize, two: usize, for_us: u64, both: bool) {

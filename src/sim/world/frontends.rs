@@ -72,7 +72,7 @@ pub(super) fn is_frontend_ticket(ticket: u64) -> bool {
 impl World {
     /// Starts the frontends and their clients, if the plan has Redis clients.
     pub(crate) fn start_frontends(&mut self, seed: u64) {
-        self.frontends.frontends = Redis::new(seed, &self.plan).map(Box::new);
+        self.frontends.frontends = Redis::new(seed, self).map(Box::new);
         self.wake_frontends(self.now_us);
     }
 

@@ -12,9 +12,11 @@ mod disasters;
 mod events;
 mod faults;
 pub(crate) mod frontends;
+mod gossip;
 mod incarnations;
 mod lanes;
 mod leaders;
+mod leases;
 pub(crate) mod level_clients;
 mod network;
 mod nodes;
@@ -22,6 +24,7 @@ mod operator;
 mod promises;
 mod read_contexts;
 mod scans;
+mod timed_calls;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -60,6 +63,7 @@ pub(crate) use backup::resizes;
 use clients::Attempt;
 pub(crate) use control::Moves;
 use events::{Event, Queue};
+use gossip::Gossip;
 use lanes::Lane;
 use level_clients::Levels;
 pub use scans::{Scan, Scans};
@@ -115,6 +119,11 @@ pub struct Node {
     /// The simulated time of the latest start.
     started_us: u64,
     slow_until: u64,
+    /// The simulated time until which all links of the node are slow.
+    slow_links_until: u64,
+    /// True if the machine answers the packets for its stopped process.
+    reports_closed_port: bool,
+    gossip: Gossip,
     /// How often the network duplicated an anti-entropy pull that this node sent, or the reply to one.
     pub pulls_doubled: u64,
     /// Simulated time until which the disk is nearly full.
@@ -161,6 +170,8 @@ pub struct World {
     arrived: BTreeSet<u64>,
     /// The attempts that reached a coordinator, by ticket.
     attempts: BTreeMap<u64, Attempt>,
+    /// The simulated time at which the lease of an attempt ends, by ticket.
+    leases: BTreeMap<u64, u64>,
     /// True once the fault phase is over. No new operations or faults start after that.
     healed: bool,
     /// True once a row has been corrupted on purpose, which disables the checks that read disks after each batch.
@@ -238,6 +249,9 @@ impl World {
                 mono_offset_us: chaos.below(1_000_000_000),
                 started_us: 0,
                 slow_until: 0,
+                slow_links_until: 0,
+                reports_closed_port: false,
+                gossip: Gossip::new(id),
                 pulls_doubled: 0,
                 low_until: 0,
                 failed: false,
@@ -274,6 +288,7 @@ impl World {
             clients,
             arrived: BTreeSet::new(),
             attempts: BTreeMap::new(),
+            leases: BTreeMap::new(),
             healed: false,
             damaged: false,
             ties: random.fork("ties"),
@@ -296,6 +311,7 @@ impl World {
         for client in 0..world.clients.len() {
             world.after(client as u64 * 1_000, Event::Client { client });
         }
+        world.schedule_timed_calls();
         world.after(0, Event::Scan);
         if has_moves {
             world.after(100_000, Event::Operate);
@@ -328,6 +344,8 @@ impl World {
         }
         for node in 0..self.nodes.len() {
             self.nodes[node].slow_until = 0;
+            self.nodes[node].slow_links_until = 0;
+            self.nodes[node].gossip.is_stopping = false;
             self.nodes[node].low_until = 0;
             self.nodes[node].disk.set_broken(Broken::Nothing);
             let pace = self.draw_replay_pace();
@@ -446,14 +464,15 @@ impl World {
         self.base.partition_of(&key.bytes)
     }
 
-    /// Returns the cluster view of one node: the layout with that node's beliefs about liveness and store IDs.
+    /// Returns the cluster view of one node: the layout with that node's beliefs about liveness, store IDs and yielding.
     pub fn view_of(&self, node: usize) -> Arc<View> {
         let node = &self.nodes[node];
         let members = self.nodes.iter().zip(node.up.iter().zip(&node.stores));
         let add = |view: View, (member, (up, store)): (&Node, (&bool, &StoreId))| {
             view.with_up(member.id, *up).with_store(member.id, *store)
         };
-        Arc::new(members.fold(node.placement.clone(), add))
+        let view = members.fold(node.placement.clone(), add);
+        Arc::new(node.gossip.yielders.iter().fold(view, |view, member| view.with_yielding(*member, true)))
     }
 
     /// Adds every node's counters and the exemptions to the coverage. Call it once at the end of a run.
@@ -534,6 +553,19 @@ impl World {
                     self.announce_liveness(node);
                 }
             }
+            Event::GossipTick { node, process } => {
+                if self.nodes[node].is_running() && self.nodes[node].process == process {
+                    self.tick_gossip(node);
+                }
+            }
+            Event::YieldNotices { to, from, datagram } => self.receive_notices(to, from, &datagram),
+            Event::Exit { node, process, down_us } => {
+                if !self.healed && self.nodes[node].process == process {
+                    self.restart_cleanly(node, down_us);
+                }
+            }
+            // A timed plan has the failure detector of `gossip`.
+            Event::Notice { .. } if self.plan.is_timed() => {}
             Event::Notice { at, of, forced } => self.notice(at, of, forced),
             Event::Fault(fault) => {
                 if !self.healed {
@@ -576,6 +608,8 @@ impl World {
             Event::Scan => self.begin_scan(),
             Event::Try { call } => self.send_try(call),
             Event::Answer { ticket, response } => self.take_answer(ticket, response),
+            Event::TimedCall { tag } => self.begin_timed_call(tag),
+            Event::LeaseOver { node, ticket } => self.leave_if_silent(node, ticket),
             Event::GiveUp { ticket } => self.give_up(ticket),
         }
     }

@@ -62,12 +62,15 @@ impl World {
             let wait = self.delay() + self.net.below(2_000_000);
             self.after(wait, Event::Deliver(Box::new(packet.clone())));
         }
-        let wait = self.delay();
+        let wait = self.delay() + self.link_delay_us(from, to);
         self.after(wait, Event::Deliver(Box::new(packet)));
     }
 
     /// Passes a message to its lane.
     pub(super) fn deliver(&mut self, Packet { from, store, epoch, process, to, mut message }: Packet) {
+        if !self.nodes[to].is_running() {
+            return self.bounce(from, to);
+        }
         if let Some(message) = message.split_off_other_lanes(|partition| self.nodes[to].lane_of(partition)) {
             self.deliver(Packet { from, store, epoch, process, to, message });
         }
@@ -134,12 +137,15 @@ impl World {
         if at == of || !self.nodes[at].is_running() || known {
             return;
         }
+        if up {
+            self.shake_hands(at, of);
+        }
         self.nodes[at].up[of] = up;
         self.nodes[at].stores[of] = store;
         self.trace.line(|| format!("{:>10} {at} believes {of} is {}", self.now_us, if up { "up" } else { "down" }));
         let view = self.view_of(at);
         self.push_input(at, Input::News(News::View(view)));
-        if up && self.chaos.chance(500_000) {
+        if up && !self.plan.is_timed() && self.chaos.chance(500_000) {
             let process = self.nodes[at].process;
             let wait = self.chaos.below(500_000);
             self.after(wait, Event::Input { to: at, process, input: Input::News(News::LinkUp(self.nodes[of].id)) });

@@ -31,7 +31,7 @@ impl World {
     /// Chooses how fast a node replays its own writes after a snapshot. A slow replay is a fault, which healing ends.
     pub(super) fn draw_replay_pace(&mut self) -> ReplayPace {
         // A replay takes an owner out of its quorums, which the availability checker does not expect of a mere partition.
-        if self.plan.faults.iter().all(|fault| fault.only_separates(self.plan.hurt_us)) {
+        if self.plan.is_timed() || self.plan.faults.iter().all(|fault| fault.only_separates(self.plan.hurt_us)) {
             return ReplayPace { first_pages: 8_192, pause_us: 0 };
         }
         let pause_us = if self.healed { 1_000 } else { *self.lanes.pick(&[1_000, 10_000, 30_000]) };
@@ -48,6 +48,7 @@ impl World {
         node.stores = reality.iter().zip(stores).map(|(up, store)| if *up { store } else { StoreId(0) }).collect();
         node.up = reality;
         node.disk.set_broken(Broken::Nothing);
+        self.start_gossip(at);
         self.start_control(at);
         self.choose_incarnation(at, clean);
         let view = self.view_of(at);
@@ -118,6 +119,7 @@ impl World {
         self.trace.mark(&[self.now_us, 2, at as u64, self.nodes[at].incarnation.0]);
         self.trace.line(|| format!("{:>10} {at} starts as {:?}", self.now_us, self.nodes[at].incarnation));
         self.after(self.plan.sync_every_us, Event::Sync { node: at, process });
+        self.open_links(at);
         self.run_all_lanes(at);
     }
 
@@ -287,10 +289,11 @@ impl World {
         self.trace.line(|| format!("{:>10} {at} stops", self.now_us));
         self.nodes[at].pending_requests.clear();
         self.wake_frontends(self.now_us);
+        self.nodes[at].reports_closed_port = self.plan.is_timed() || self.chaos.chance(500_000);
         self.announce_liveness(at);
         let id = self.nodes[at].id;
         for other in (0..self.nodes.len()).filter(|other| *other != at) {
-            if self.chaos.chance(500_000) {
+            if !self.plan.is_timed() && self.chaos.chance(500_000) {
                 let process = self.nodes[other].process;
                 let wait = self.chaos.between(100, 500_000);
                 self.after(wait, Event::Input { to: other, process, input: Input::News(News::LinkDown(id)) });
@@ -305,6 +308,7 @@ impl World {
         let undone = self.levels.votes.lose_tail(at, self.nodes[at].disk.commits().1 + keep as u64);
         self.nodes[at].disk.cut_power(keep);
         self.nodes[at].boots += 1;
+        self.nodes[at].reports_closed_port = false;
         self.ghost.forgot(at, Some((unsynced - keep) as u64), self.now_us);
         self.count("power_cut_batches_lost", (unsynced - keep) as u64);
         self.trace.line(|| format!("{:>10} {at} loses the last {} batches", self.now_us, unsynced - keep));
