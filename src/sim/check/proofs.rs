@@ -4,6 +4,7 @@
 //!    The token after a `SET` includes the dot of its latest timestamp.
 //! 2. A serial answer rests on a consent that another owner gave after the call began, and uses a plausible time.
 //! 3. A retry of a serial write, or of a plain write that ran once, gets the reply and the position of the first attempt.
+//!    Under a fault, a node's own resend may end with an unknown outcome instead.
 //! 4. If a run has one lasting fault, the nodes that reach a majority answer serial commands within three seconds of it,
 //!    and keep answering.
 //! 5. A reply meets the level that the request and its policy ask for, unless it has a fallback level and says `degraded`.
@@ -47,7 +48,11 @@ impl Sent<'_> {
         if self.must_succeed(world) && (answer.is_none() || world.now_us > self.admitted_us + ANSWER_US) {
             return fail("progress", "reaches a majority, but does not answer in time");
         }
-        if self.level.is_serial && self.response.result == Err(reply_lost()) && !self.meets_wrong_clock(world) {
+        if self.level.is_serial
+            && self.response.result == Err(reply_lost())
+            && !self.meets_wrong_clock(world)
+            && !self.may_be_resent(world)
+        {
             return fail("retries", "has lost the reply to the first attempt");
         }
         if let Err(message) = self.meets_wish(world) {
@@ -134,6 +139,12 @@ impl Sent<'_> {
             }
         };
         (first.result != answer.result || first.proof.position != answer.proof.position) && is_bound()
+    }
+
+    /// A write that its client never repeats stores no reply, so its node's resend may find none at the next leader.
+    fn may_be_resent(&self, world: &World) -> bool {
+        let applies = self.call.sole && !world.is_healthy_between(self.admitted_us, world.now_us);
+        world.exempts(Exemption::FirstReplyMissing, self.call, applies)
     }
 
     fn meets_wrong_clock(&self, world: &World) -> bool {
