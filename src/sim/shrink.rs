@@ -110,7 +110,7 @@ fn simplify(best: &mut Shrunk, attempt: &mut impl FnMut(&mut Shrunk, Plan) -> bo
         |plan| plan.keys = 1,
         |plan| plan.kinds = &plan.kinds[..plan.kinds.len().div_ceil(2)],
         |plan| plan.partitions = 1,
-        |plan| plan.clients = (plan.clients - 1).max(1),
+        |plan| plan.clients -= usize::from(plan.clients > 1),
         |plan| {
             let least = usize::from(plan.replicas).max(3);
             plan.nodes = (plan.nodes - 1).max(least);

@@ -215,10 +215,11 @@ impl Cluster {
 
     /// Starts distant owners, the first of which has an injected bug.
     fn distant_with_bug(planted: InjectedBug) -> Self {
-        let mut cluster = Self::distant();
+        // The steps of `wait` would delay the new node's readings of its peers' clocks, and so shorten its leases.
+        let mut cluster = Self { delay_us: 0, ..Self::distant() };
         cluster.nodes[0] = cluster.boot(ShardOptions { planted, ..ShardOptions::new(cluster.nodes[0].0) });
         cluster.wait(5);
-        cluster
+        Self { delay_us: ROUND_TRIP_US / 2, ..cluster }
     }
 
     /// Starts one node for each item of `zones`.
