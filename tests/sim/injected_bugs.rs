@@ -53,6 +53,7 @@ const DETECTED_BY_SCRIPT: &[InjectedBug] = &[
     InjectedBug::UndecidedCoordinatorCounts,
     InjectedBug::ExpiredIncrementsKept,
     InjectedBug::NotStampedAgain,
+    InjectedBug::StraysNotTold,
 ];
 
 #[derive(Clone, Copy, PartialEq)]
