@@ -1,6 +1,6 @@
 //! Moves requests on when a timer fires, a link breaks or this node was stalled.
 
-use super::errors::timeout;
+use super::errors::{refused_among, timeout};
 use super::node_set::NodeMap;
 use super::peer_latency::SILENT_US;
 use super::read::gather;
@@ -174,13 +174,18 @@ impl Coordinator {
         mut running: Box<InFlightRequest>,
     ) -> Result<(), StoreError> {
         let mutation = !running.needs.is_read();
+        let mut refusal = None;
         let (needed, acks, mutation) = match std::mem::replace(&mut running.stage, Stage::Starting) {
             Stage::Reading(reads) if reads.is_behind() => return self.fail_behind(cx, running, &reads),
             Stage::Recalling(recall) => return self.finish_recall(cx, running, *recall),
             Stage::AwaitingClock | Stage::Confirming => (0, NodeMap::default(), false),
             Stage::Reading(reads) => (reads.quorum.needed(), reads.acks, false),
             Stage::Deduplicating(dedup) => return self.finish_dedup(cx, running, *dedup),
-            Stage::Replicating(replicating) => (replicating.quorum.needed(), replicating.acks, true),
+            Stage::Replicating(replicating) => {
+                // The silent replicas may have stored the write, so the error stays a timeout.
+                refusal = replicating.refused.filter(|error| matches!(error, RequestError::Timeout { .. }));
+                (replicating.quorum.needed(), replicating.acks, true)
+            }
             Stage::Queued(_) => {
                 self.leave_key_queue(ticket, &running);
                 (0, NodeMap::default(), false)
@@ -188,7 +193,7 @@ impl Coordinator {
             _ => (0, NodeMap::default(), mutation),
         };
         running.receipt.acks = acks.values().cloned().collect();
-        let error = timeout(cx, &running, needed, &acks, mutation);
+        let error = refusal.into_iter().fold(timeout(cx, &running, needed, &acks, mutation), refused_among);
         cx.stats.add("timeouts_total", 1);
         self.finish(cx, running, Err(error))
     }

@@ -46,6 +46,20 @@ fn an_owner_in_a_full_sync_asks_a_fallback_node_to_stand_in_for_it() {
 }
 
 #[test]
+fn a_write_that_times_out_names_the_full_sync_of_its_coordinator() {
+    let mut cluster = Cluster::new();
+    (cluster.repairs, cluster.remember, cluster.cut) = (false, true, [(1, 0)].into());
+    let first = cluster.request("k", put("v"), Consistency::default());
+    cluster.call(1, first.clone(), Terms::default()).0.result.unwrap();
+    cluster.cut.clear();
+    cluster.begin_full_sync();
+
+    cluster.cut = [(2, 0)].into();
+    let error = cluster.call(0, Request { fresh: false, ..first }, Terms::default()).0.result.unwrap_err();
+    assert!(error.to_string().contains("(full sync in progress)"), "{error}");
+}
+
+#[test]
 fn an_owner_in_a_full_sync_keeps_an_overwritten_entry_until_its_successor_arrives() {
     let set = |value: &'static str, absent_only| Op::HashSet { fields: vec![("f".into(), value.into())], absent_only };
     let mut cluster = Cluster::new();

@@ -123,6 +123,7 @@ impl Coordinator {
         let (others, mut away): (SmallVec<[NodeId; 4]>, SmallVec<_>) = others.partition(|node| cx.view.is_up(*node));
         // An owner whose full sync will deliver the write cannot store it now, so it needs a fallback node like any other.
         away.extend((owner && !keeps).then_some(me));
+        replicating.refused = running.skip_local_apply.then(|| refused(cx, me, Refusal::Syncing));
         for node in others {
             self.send_payload(cx, (node, partition, ticket), &running.request.key, &replicating, encoded.as_ref());
             if running.uncounted.contains(&node) {
