@@ -39,9 +39,11 @@ pub(super) struct PendingScan {
 
 /// The batch in which the coordinator reads its own replica's page.
 #[derive(Clone, Copy, PartialEq)]
-enum OwnRead {
+pub(super) enum OwnRead {
     AtOnce,
     Later,
+    /// The replica may lack an acknowledged serial write, so the other owners must form the majority.
+    Never,
 }
 
 enum Stage {
@@ -102,7 +104,7 @@ impl Shard {
         self.handle_scan_page(now, self.options.me, ticket, page, overlay, out)
     }
 
-    fn start_scan(
+    pub(super) fn start_scan(
         &mut self,
         now: Now,
         ticket: RequestTicket,
@@ -122,6 +124,7 @@ impl Shard {
             return Ok(());
         }
         let mut up: Vec<NodeId> = self.view.owners(partition).filter(|node| self.view.is_up(*node)).collect();
+        up.retain(|node| *node != self.options.me || own_read != OwnRead::Never);
         if up.is_empty() {
             let missing = self.view.owners(partition).map(|node| self.view.name_of(node).to_string()).collect();
             out.pages.push((ticket, Err(RequestError::Unavailable { needed: 1, reachable: 0, missing })));
@@ -187,7 +190,9 @@ impl Shard {
             && let Some((needed, reachable)) = collector.falls_short()
         {
             let owners = self.view.owners(scanning.scan.partition);
-            let missing = owners.filter(|node| !self.view.is_up(*node) || collector.awaits(*node));
+            let is_left_out = |node| node == self.options.me && scanning.own_read == OwnRead::Never;
+            let missing =
+                owners.filter(|node| !self.view.is_up(*node) || collector.awaits(*node) || is_left_out(*node));
             let missing = missing.map(|node| self.view.name_of(node).to_string()).collect();
             out.pages.push((scanning.ticket, Err(RequestError::Unavailable { needed, reachable, missing })));
             return Ok(());

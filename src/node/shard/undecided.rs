@@ -5,6 +5,7 @@
 //! coordinators, and key scans. `coordinator::decision` holds back the requests that this node coordinates.
 
 use super::Shard;
+use super::scans::OwnRead;
 use crate::data::clock::Now;
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, Request, RequestError, ScanRequest};
@@ -187,7 +188,8 @@ impl Shard {
                 }
                 HeldInput::Scan { ticket, scan } => {
                     let timeout_us = scan.timeout_us.saturating_sub(now.mono_us - held.since_us);
-                    self.handle_scan(now, ticket, ScanRequest { timeout_us, ..scan }, overlay, out)?;
+                    let own_read = if is_undecided && scan.majority { OwnRead::Never } else { OwnRead::AtOnce };
+                    self.start_scan(now, ticket, ScanRequest { timeout_us, ..scan }, own_read, overlay, out)?;
                 }
             }
         }

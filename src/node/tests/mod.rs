@@ -183,6 +183,8 @@ struct Cluster {
     requests: u64,
     answers: BTreeMap<RequestTicket, (Response, Proof)>,
     pages: Vec<ScanPage>,
+    /// The errors of scans, if the test expects any.
+    scan_errors: Option<Vec<String>>,
 }
 
 /// The round trip between the nodes of [`Cluster::distant`].
@@ -242,6 +244,7 @@ impl Cluster {
             requests: 0,
             answers: BTreeMap::new(),
             pages: Vec::new(),
+            scan_errors: None,
         };
         cluster.nodes = view
             .owners(partition)
@@ -321,7 +324,12 @@ impl Cluster {
             self.answers.insert(ticket, (response, *proof.unwrap_or_default()));
         }
         out.own_pages.into_iter().for_each(|page| self.schedule(self.now.mono_us, node, Some(Event::OwnPage(page))));
-        self.pages.extend(out.pages.into_iter().map(|(_, page)| page.unwrap()));
+        for (_, page) in out.pages {
+            match (page, &mut self.scan_errors) {
+                (Err(error), Some(errors)) => errors.push(error.to_string()),
+                (page, _) => self.pages.push(page.unwrap()),
+            }
+        }
         for Outgoing { to, epoch, traffic, message } in out.sends {
             let is_lost = matches!(&message, Message::Handover(handover) if match handover.body {
                 HandoverBody::Compare(_) | HandoverBody::State(_) => !self.compares_ids,

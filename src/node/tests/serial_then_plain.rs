@@ -37,6 +37,16 @@ impl Cluster {
         self.call(node, request, Terms::default()).0
     }
 
+    fn lose_serial_messages(&mut self, seconds: u64) {
+        for _ in 0..seconds * 100 {
+            self.queue.retain(|_, (_, event)| match event {
+                Some(Event::Peer(received)) => !matches!(received.message.level(), Some(LevelBody::Serial(_))),
+                _ => true,
+            });
+            self.tick(10);
+        }
+    }
+
     /// Makes the two connected nodes see node 0 as down, without letting time pass.
     fn mark_leader_down(&mut self) {
         let view = Arc::new(self.view.clone().with_up(self.nodes[0].0, false));
@@ -137,13 +147,7 @@ fn a_wiped_owner_counts_only_once_it_has_its_vote() {
     cluster.wipe(0);
     cluster.cut.clear();
     // The replica catches up, but all serial messages are lost, so the write stays only in the vote of node 1.
-    for _ in 0..500 {
-        cluster.queue.retain(|_, (_, event)| match event {
-            Some(Event::Peer(received)) => !matches!(received.message.level(), Some(LevelBody::Serial(_))),
-            _ => true,
-        });
-        cluster.tick(10);
-    }
+    cluster.lose_serial_messages(5);
     cluster.queue.clear();
     cluster.isolated = Some(1);
     for node in [0, 2] {
@@ -154,4 +158,26 @@ fn a_wiped_owner_counts_only_once_it_has_its_vote() {
     cluster.wait(10);
     cluster.isolate(Some(1));
     assert_eq!(cluster.plainly(0, Op::Get, strict()).result, Ok(text("v")));
+}
+
+#[test]
+fn the_replies_of_all_owners_do_not_replace_the_decision() {
+    let mut cluster = after_lost_decision(put("v"));
+    cluster.wipe(0);
+    cluster.cut.clear();
+    let request = cluster.request("k", Op::Get, strict());
+    let ticket = cluster.submit(1, request, Terms::default());
+    cluster.lose_serial_messages(3);
+    let reply = cluster.answer(ticket).0.result;
+    assert!(reply.is_err(), "{reply:?}");
+}
+
+#[test]
+fn a_scan_of_a_majority_fails_without_the_decision() {
+    let mut cluster = Cluster { scan_errors: Some(Vec::new()), ..after_lost_decision(put("v")) };
+    cluster.mark_leader_down();
+    let scan = ScanRequest { partition: Partition(0), after: None, limit: 10, timeout_us: 2_000_000, majority: true };
+    cluster.deliver(1, Event::Scan { ticket: 0, scan });
+    cluster.lose_serial_messages(3);
+    assert_eq!(cluster.scan_errors.unwrap().len(), 1, "{:?}", cluster.pages);
 }

@@ -199,6 +199,7 @@ impl Coordinator {
             hinted: Vec::new(),
             acks,
             bootstrapping,
+            lacks_decision: running.undecided.is_some(),
             asked: NodeMap::default(),
             failed: NodeSet::default(),
             empty: NodeMap::default(),

@@ -42,6 +42,9 @@ pub struct ReadPhase {
     /// Owners that replied but have not caught up after losing data. They count toward the quorum once every owner has
     /// replied, or as a last resort ([`ReadPhase::settle`]).
     pub bootstrapping: NodeMap<Ack>,
+    /// True if the local rows lack a serial write that this node has accepted. Its vote may be the only copy among the
+    /// owners, so even the replies of all of them can miss the write.
+    pub lacks_decision: bool,
     /// Each node that was asked and, for a fallback node, the owner that it replaces.
     pub asked: NodeMap<Option<NodeId>>,
     pub failed: NodeSet,
@@ -149,10 +152,15 @@ impl ReadPhase {
         let replies = self.acks.values().chain(self.bootstrapping.values());
         let owners: NodeMap<Ack> =
             replies.filter(|ack| is_owner(ack)).map(|ack| (ack.node, Ack { stand_in_for: None, ..*ack })).collect();
-        if owners.len() == self.quorum.owner_count() {
+        if self.are_complete(owners.len()) {
             self.bootstrapping = NodeMap::default();
             self.acks.extend(owners);
         }
+    }
+
+    /// Returns true if the replies of this many owners hold every write that survives.
+    fn are_complete(&self, owners: usize) -> bool {
+        owners == self.quorum.owner_count() && !self.lacks_decision
     }
 
     /// Counts the replies of owners that are catching up, and of fallback nodes without hints, toward a sloppy quorum.
@@ -186,7 +194,7 @@ impl ReadPhase {
         let mut replies = self.acks.clone();
         replies.extend(nodes.map(|node| (node, self.ack_of(cx, node))));
         let owners = replies.values().filter(|ack| is_owner(ack)).count() + self.bootstrapping.len();
-        if !self.strict || owners == self.quorum.owner_count() {
+        if !self.strict || self.are_complete(owners) {
             replies.extend(self.bootstrapping.clone());
         }
         if self.accepts_empty(&replies) {
