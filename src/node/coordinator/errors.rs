@@ -125,6 +125,12 @@ pub(crate) fn removals_lost() -> RequestError {
     RequestError::Timeout { needed: 0, got: 0, missing, mutation: true }
 }
 
+/// Returns the error for a retry whose first attempt has left the log, and whose collection is too large to replicate.
+pub(super) fn effect_lost() -> RequestError {
+    let missing = vec!["the list of the entries that the first attempt changed".into()];
+    RequestError::Timeout { needed: 0, got: 0, missing, mutation: true }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

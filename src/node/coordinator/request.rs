@@ -123,6 +123,8 @@ pub struct Paging {
     pub truncated: bool,
     /// True if the last pre-read has shown that a removal names every live entry of its collection.
     pub names_all_entries: bool,
+    /// The scope of the whole collection, once a retry has found its operation ID and must replicate all rows.
+    pub retry_scope: Option<Scope>,
     /// The progress through an ordered collection.
     pub walk: Option<Walk>,
     /// Set if the last completed walk has selected the operation's entries.

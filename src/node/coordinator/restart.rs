@@ -2,7 +2,7 @@
 
 use super::confirm::confirmation::Confirmation;
 use super::read::level::Breadth;
-use super::request::{InFlightRequest, ProbeState, Stage};
+use super::request::{InFlightRequest, Paging, ProbeState, Stage};
 use super::{Coordinator, RequestContext};
 use crate::data::clock::Hlc;
 use crate::data::id::Partition;
@@ -21,6 +21,8 @@ pub(super) enum Restart {
     /// An operation that reads only some rows (such as `SPOP`, `EXISTS`, a range of a sorted set or the `DEL` of a huge
     /// key) needs another part of the key.
     ReadMore(Reach),
+    /// A retry must replicate rows, and its first attempt may have changed any row in this scope.
+    ReadCollection(Scope),
     /// The result depends on the key's rows of other data types, which the local replica may not know.
     CheckType,
     /// An addition to a key with a TTL found no live local entry whose expiry it could adopt, so the other replicas are
@@ -79,6 +81,11 @@ impl Coordinator {
         match reason {
             Restart::PartitionReset | Restart::OwnersChanged | Restart::LowerLevel => {}
             Restart::ReadMore(reach) => running.paging.reach = reach,
+            Restart::ReadCollection(scope) => {
+                running.paging = Paging { reach: Reach::Whole, retry_scope: Some(scope), ..Paging::default() };
+                running.receipt.disagreed.clear();
+                running.receipt.repaired.clear();
+            }
             Restart::CheckType => running.probe.state = ProbeState::Reading(Scope::Glance),
             Restart::FindAnchor => {
                 running.probe.state = ProbeState::Reading(Scope::Glance);

@@ -4,6 +4,7 @@ use super::*;
 use crate::data::clock::Hlc;
 use crate::data::consistency::Level;
 use crate::data::id::{Dot, Partition};
+use crate::data::list::{End, ListOp};
 use crate::data::mutation::{Effect, Mutation};
 use crate::data::op::Outcome;
 use crate::data::path::{Component, Path};
@@ -124,6 +125,23 @@ fn a_retry_replicates_a_write_that_has_left_the_log_of_its_only_replica() {
         let response = cluster.call(0, retry, Terms::default()).0;
         assert!(response.result.is_ok() && response.receipt.duplicate, "{response:?}");
         assert_eq!(cluster.members_at(1) + cluster.members_at(2) > 0, planted == InjectedBug::None, "{planted:?}");
+    }
+}
+
+#[test]
+fn a_retry_replicates_all_elements_of_a_push_that_has_left_the_log() {
+    let mut cluster = Cluster::with_short_log(InjectedBug::None);
+    let values = vec![Bytes::from("v"); 200];
+    let retry = cluster.apply_alone(ListOp::Push { end: End::Right, values, if_exists: false }.into_op());
+    cluster.overflow_log();
+    let response = cluster.call(0, retry, Terms::default()).0;
+    assert_eq!(response.result, Ok(Reply::Integer(200)));
+    assert!(response.receipt.duplicate && response.receipt.acks.len() >= 2, "{response:?}");
+    for ack in &response.receipt.acks {
+        let node = cluster.nodes.iter().position(|node| node.0 == ack.node).unwrap();
+        let rows =
+            cluster.with_replica(node, |replica, overlay| replica.read(overlay, &Key::new("k"), &Scope::AllFields));
+        assert_eq!(rows.unwrap().iter().filter(|(path, _)| path.component == Component::Field).count(), 200);
     }
 }
 

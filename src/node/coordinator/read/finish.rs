@@ -17,13 +17,15 @@ use crate::data::op::RequestError;
 use crate::data::path::Component;
 use crate::data::types::FIELD_COMPONENTS;
 use crate::node::coordinator::confirm::unshared;
-use crate::node::coordinator::errors::{removals_lost, too_many_entries};
+use crate::node::coordinator::errors::{effect_lost, removals_lost, too_many_entries};
 use crate::node::coordinator::request::{InFlightRequest, ProbeState};
 use crate::node::coordinator::restart::Restart;
+use crate::node::coordinator::retry::duplicate::{is_too_large_to_send, unread_collection};
 use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::read_repair::MissingRows;
 use crate::node::replica::cache::object_cache::Mask;
+use crate::node::replies::reply_lost;
 use crate::node::types::facts::Found;
 use crate::node::types::key::{hides_some, may_be_reset};
 use crate::node::types::needs::Handling;
@@ -121,8 +123,25 @@ impl Coordinator {
                         None => self.finish(cx, running, Err(removals_lost())),
                     };
                 }
+                if let Some(whole) = unread_collection(cx, &running, &scope)
+                    && known.is_only_in_rows(op_id, &object, hinted.as_ref())
+                {
+                    if !owner || !is_too_large_to_send(cx, &running)? {
+                        return self.restart(cx, running, Restart::ReadCollection(whole));
+                    }
+                    if !known.meets_level(cx, &running) {
+                        return match running.confirmed {
+                            Some(_) => self.restart(cx, running, Restart::Unconfirmed),
+                            None => self.finish(cx, running, Err(effect_lost())),
+                        };
+                    }
+                }
                 let surplus = if is_told { MissedRemovals::default() } else { MissedRemovals::new(&held, &object) };
                 return self.answer_duplicate(cx, running, object, owner, known.entries, hinted, surplus);
+            }
+            if running.paging.retry_scope.is_some() {
+                // The node that reported the ID has not answered again, and the write must not run twice.
+                return self.finish(cx, running, Err(reply_lost()));
             }
         }
         if needs_owner {

@@ -14,7 +14,7 @@ use crate::data::object::Object;
 use crate::data::op::{Key, Reply, Request, RequestError};
 use crate::data::row::Row;
 use crate::node::coordinator::confirm::bounds::Coverage;
-use crate::node::coordinator::errors::too_many_entries;
+use crate::node::coordinator::errors::{effect_lost, too_many_entries};
 use crate::node::coordinator::forward::is_outsider;
 use crate::node::coordinator::node_set::{NodeMap, NodeSet};
 use crate::node::coordinator::peer_latency::SILENT_US;
@@ -578,6 +578,9 @@ impl Coordinator {
             }
             Err(Refusal::TooLarge { .. }) if emptying::is_widened(&running, &reads.scope) => {
                 return self.restart(cx, running, Restart::ReadMore(Reach::Whole));
+            }
+            Err(Refusal::TooLarge { .. }) if running.paging.retry_scope.is_some() => {
+                return self.finish(cx, running, Err(effect_lost()));
             }
             // A probe for an anchor is optional, so an oversized probe counts as a failed reply.
             Err(Refusal::TooLarge { bytes_max }) if !running.probe.for_anchor => {

@@ -54,6 +54,9 @@ pub(in crate::node::coordinator) fn scope(
     paging: &mut Paging,
     owner: Option<Phases>,
 ) -> Result<Scope, StoreError> {
+    if let Some(scope) = &paging.retry_scope {
+        return Ok(scope.clone());
+    }
     let whole_rows = WHOLE_ROWS.min(cx.options.entries_max);
     let limits = WalkLimits { whole_entries: whole_rows as u32, reply_bytes: cx.options.message_bytes_max / 2 };
     if paging.walk.is_none()

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::data::clock::Hlc;
 use crate::data::consistency::Ack;
-use crate::data::id::{Dot, NodeId};
+use crate::data::id::{Dot, Incarnation, NodeId, OpId};
 use crate::data::mutation::{Delta, Mutation};
 use crate::data::object::Object;
 use crate::data::op::Reply;
@@ -23,7 +23,10 @@ use crate::node::types::facts::Found;
 use crate::node::types::traces::Traces;
 use crate::storage::StoreError;
 use crate::wire::carriers::first_reply::take_latest_reply;
-use crate::wire::message::{LogRow, Refusal};
+use crate::wire::message::{Collection, LogRow, Refusal, Scope};
+
+/// The most rows of a collection that a retry replicates whole.
+const WHOLE_ROWS_MAX: usize = 20_000;
 
 /// The replicas' reports that they have applied the operation of a request.
 #[derive(Default)]
@@ -60,6 +63,46 @@ impl EarlierAttempt {
             && applied.len() <= cx.view.owner_count() / 2
             && !write_quorum(cx, running).met(&applied)
     }
+
+    /// Returns true if neither a log entry nor `hint` holds the attempt that counts, so that the retry replicates rows.
+    pub fn is_only_in_rows(&self, op_id: OpId, object: &Object, hint: Option<&Delta>) -> bool {
+        let Some(winner) = object.winner(OperationTag::of(op_id)) else {
+            return self.entries.is_empty() && hint.is_none();
+        };
+        let logged = self.entries.iter().filter(|entry| entry.op_id == Some(op_id)).map(|entry| entry.dot);
+        logged.chain(hint.and_then(first_dot)).all(|dot| dot.incarnation != winner)
+    }
+
+    /// Returns true if the owners that have applied the operation already meet its write level.
+    pub fn meets_level(&self, cx: &RequestContext, running: &InFlightRequest) -> bool {
+        let owners = cx.view.owners(running.partition).filter(|node| self.reporters.contains(*node));
+        let applied: NodeMap<Ack> = owners.map(|node| (node, ack(cx, node, None, true))).collect();
+        write_quorum(cx, running).met(&applied)
+    }
+}
+
+/// Returns the scope of the whole collection if the pre-read (`scope`) has chosen a part of it by position. The first attempt
+/// may have chosen another part: for example, a pushed element need not be at the list's end any more.
+pub(in crate::node::coordinator) fn unread_collection(
+    cx: &RequestContext,
+    running: &InFlightRequest,
+    scope: &Scope,
+) -> Option<Scope> {
+    match scope {
+        _ if cx.replica.incarnation == Incarnation::SERIAL => None,
+        Scope::Page { from: 0, upto: None, .. } => None,
+        Scope::Page { of: Collection::Members, .. } => Some(Scope::AllMembers),
+        Scope::Page { .. } => Some(Scope::AllFields),
+        _ => running.paging.walk.is_some().then_some(Scope::AllFields),
+    }
+}
+
+/// Returns true if the local replica holds more of the request's key than a retry may replicate.
+pub(in crate::node::coordinator) fn is_too_large_to_send(
+    cx: &mut RequestContext,
+    running: &InFlightRequest,
+) -> Result<bool, StoreError> {
+    cx.replica.has_more_entries(cx.overlay, &running.request.key, WHOLE_ROWS_MAX, cx.options.message_bytes_max / 4)
 }
 
 impl Coordinator {
@@ -196,7 +239,6 @@ fn extends(hint: &Delta, known: &[LogRow]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::id::{Dot, Incarnation, OpId};
     use crate::data::op::Key;
 
     #[test]
