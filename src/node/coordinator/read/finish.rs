@@ -125,15 +125,16 @@ impl Coordinator {
                 }
                 if let Some(whole) = unread_collection(cx, &running, &scope)
                     && known.is_only_in_rows(op_id, &object, hinted.as_ref())
+                    && !known.is_at_all_owners(cx, &running)
                 {
+                    if running.confirmed.is_some() {
+                        return self.restart(cx, running, Restart::Unconfirmed);
+                    }
                     if !owner || !is_too_large_to_send(cx, &running)? {
                         return self.restart(cx, running, Restart::ReadCollection(whole));
                     }
                     if !known.meets_level(cx, &running) {
-                        return match running.confirmed {
-                            Some(_) => self.restart(cx, running, Restart::Unconfirmed),
-                            None => self.finish(cx, running, Err(effect_lost())),
-                        };
+                        return self.finish(cx, running, Err(effect_lost()));
                     }
                 }
                 let surplus = if is_told { MissedRemovals::default() } else { MissedRemovals::new(&held, &object) };

@@ -73,6 +73,11 @@ impl EarlierAttempt {
         logged.chain(hint.and_then(first_dot)).all(|dot| dot.incarnation != winner)
     }
 
+    /// Returns true if every owner has reported the operation, as in a healthy cluster.
+    pub fn is_at_all_owners(&self, cx: &RequestContext, running: &InFlightRequest) -> bool {
+        cx.view.write_owners(running.partition).all(|node| self.reporters.contains(node))
+    }
+
     /// Returns true if the owners that have applied the operation already meet its write level.
     pub fn meets_level(&self, cx: &RequestContext, running: &InFlightRequest) -> bool {
         let owners = cx.view.owners(running.partition).filter(|node| self.reporters.contains(*node));
