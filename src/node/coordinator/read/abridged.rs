@@ -74,11 +74,11 @@ pub(super) fn reconcile(
     let (key, state) = (&running.request.key, cx.replica.state(cx.overlay, running.partition)?);
     // During a full sync, an owner has rows outside its causal context.
     let listed =
-        replies.values().flat_map(|reply| reply.rows.iter()).filter(|(path, _)| may_be_omitted(path.component));
+        || replies.values().flat_map(|reply| reply.rows.iter()).filter(|(path, _)| may_be_omitted(path.component));
     let hinted = hinted.iter().flat_map(|delta| &delta.mutations).map(|mutation| mutation.dot);
     let has_all = !state.unsure
         && replies.values().all(|reply| state.seen.covers(&reply.context))
-        && listed.flat_map(|(_, row)| row.dots()).chain(hinted).all(|dot| state.seen.contains(dot));
+        && listed().flat_map(|(_, row)| row.dots()).chain(hinted).all(|dot| state.seen.contains(dot));
     if !has_all && cx.options.planted != InjectedBug::AbridgedRowsMerged {
         cx.stats.add("reads_abridged_repeated_total", 1);
         return Ok(false);
