@@ -48,7 +48,7 @@ pub(crate) struct Command {
     pub op_id: Option<OpId>,
     /// True if the command's TTL counts from the end of the bundle's wait.
     pub is_timed: bool,
-    /// True if the owner releases the key once the bundle is stored.
+    /// True if the owner releases the key once the bundle is stored. In a free turn, true if the transaction continues on other keys.
     pub releases: bool,
 }
 
@@ -87,7 +87,9 @@ impl Bundle {
 
     /// Returns true if the bundle may belong to a transaction on several keys, whose driver repeats a failed command.
     pub fn may_be_repeated(&self) -> bool {
-        matches!(self.turn, Turn::Held { .. }) || self.work.commands().windows(2).any(|pair| pair[0].key != pair[1].key)
+        matches!(self.turn, Turn::Held { .. })
+            || self.work.commands().iter().any(|command| command.releases)
+            || self.work.commands().windows(2).any(|pair| pair[0].key != pair[1].key)
     }
 }
 

@@ -78,7 +78,7 @@ impl Cluster {
     fn bundle_of(&mut self, turn: Turn, commands: Vec<(&'static str, Op)>) -> Action {
         let command = |(key, op): (&'static str, Op)| {
             let op_id = self.next_op_id().filter(|_| !op.is_read());
-            Command { key: Key::new(key), op, op_id, is_timed: true, releases: true }
+            Command { key: Key::new(key), op, op_id, is_timed: true, releases: matches!(turn, Turn::Held { .. }) }
         };
         Action::Bundle(Box::new(Bundle { turn, work: Work::Commands(commands.into_iter().map(command).collect()) }))
     }
@@ -108,7 +108,7 @@ impl Cluster {
     }
 
     fn lock_firmly(&mut self, unit: u64, key: &str) -> Result<Reply, RequestError> {
-        self.act_and_wait(key, Action::Lock { unit, claim: Claim::Firm, waited_us: 0, wait_us: 0 })
+        self.act_and_wait(key, Action::Lock { unit, claim: Claim::Firm, waited_us: 0, wait_us: 1 })
     }
 
     /// Queues a transaction for `k`, and returns its turn.
@@ -362,6 +362,15 @@ fn a_queued_transaction_keeps_its_bundle_and_its_confirmation_during_a_long_wait
     assert_eq!(cluster.act_and_wait("k", Action::Renew(cluster.lock_id(2))), Ok(Reply::Bool(true)));
     cluster.act(0, "k", Action::End(cluster.lock_id(1)), Op::Exists);
     assert_eq!(cluster.verdict(ticket), replies([Reply::Integer(1)]));
+}
+
+#[test]
+fn a_lock_without_a_wait_leaves_a_queue_open() {
+    let mut cluster = Cluster::of(&["z"; 4], 1);
+    cluster.queue_for_key(1);
+    let lock = Action::Lock { unit: 2, claim: Claim::Firm, waited_us: 0, wait_us: 0 };
+    assert_eq!(cluster.act_and_wait("k", lock), Ok(Reply::Integer(0)));
+    cluster.queue_for_key(3);
 }
 
 #[test]

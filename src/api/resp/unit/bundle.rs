@@ -79,7 +79,7 @@ impl Runner {
 
     /// Returns the next commands, as far as they may share a bundle. No write follows a read of the same `dispensable` key,
     /// because a repetition of that read could see the write.
-    fn next_commands(&self, remaining: &mut Remaining, dispensable: &[Key]) -> Vec<Command> {
+    pub(super) fn next_commands(&self, remaining: &mut Remaining, dispensable: &[Key]) -> Vec<Command> {
         let (mut commands, budget) = (Vec::<Command>::new(), self.command_budget());
         let (mut common, mut has_read, mut bytes) = (None, false, 0);
         for (_, step) in remaining.steps.iter_mut().take(COMMANDS_MAX) {
@@ -252,7 +252,13 @@ impl Runner {
     }
 
     /// Turns the results of a bundle that may have run into answers. After a failure, its final reads stay among the steps.
-    async fn take_results(&mut self, remaining: &mut Remaining, commands: Vec<Command>, sent: Sent, sent_us: u64) {
+    pub(super) async fn take_results(
+        &mut self,
+        remaining: &mut Remaining,
+        commands: Vec<Command>,
+        sent: Sent,
+        sent_us: u64,
+    ) {
         let (verdict, receipt) = sent;
         let written = commands.iter().rposition(|command| !command.op.is_read()).map_or(0, |last| last + 1);
         let results = match verdict {

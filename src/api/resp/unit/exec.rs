@@ -176,7 +176,10 @@ impl Runner {
             let mut queued = None;
             if watches.is_empty() && scope.is_none() {
                 self.check_client()?;
-                if Box::pin(self.run_whole(&mut remaining, &dispensable)).await {
+                let is_local = remaining.steps.front().is_some_and(|(_, step)| step.terms.consistency.stays_in_zone());
+                if Box::pin(self.run_whole(&mut remaining, &dispensable)).await
+                    || is_local && Box::pin(self.run_leading(&mut remaining, &dispensable, terms)).await?
+                {
                     return self.steps(remaining, replies, is_first).await;
                 }
                 queued = Box::pin(self.take_stamp(&mut remaining, &locked_keys, terms)).await?;

@@ -134,6 +134,22 @@ impl LockRoute {
         self.shared.acquire(backend, hung_up).await
     }
 
+    /// Takes the locks of those `keys` that are free now. Returns true if it has got them all.
+    pub async fn try_acquire(&self, backend: &DynBackend, keys: Vec<Key>) -> Result<bool, RequestError> {
+        let action = lock(&self.shared.lock_set).lock_if_free();
+        let requests = keys.into_iter().map(|key| (key, action.clone())).collect();
+        let (mut replies, mut has_all) = (self.shared.send(backend, requests), Ok(true));
+        while let Some((key, Response { result, receipt })) = replies.next().await {
+            if matches!(result, Ok(Reply::Bool(true))) {
+                let node = receipt.coordinator.unwrap_or_else(|| backend.me());
+                lock(&self.shared.lock_set).record(key, &Reply::Bool(true), node);
+            } else {
+                has_all = has_all.and(result.map(|_| false));
+            }
+        }
+        has_all
+    }
+
     /// Queues the unit for `keys`, and raises `stamp` to the highest proposal. Returns a key that has stayed busy, if there is one.
     pub async fn propose(
         &self,

@@ -24,6 +24,7 @@ mod stamps;
 mod step;
 pub(super) mod transaction;
 mod watch;
+mod zone;
 
 use std::pin::Pin;
 use std::sync::Arc;

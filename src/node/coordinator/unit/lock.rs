@@ -390,6 +390,10 @@ impl Coordinator {
                 self.confirm_lock(cx, &running)?;
                 Ok(DONE)
             }
+            // A unit that does not wait must not make the queue drain.
+            Some(&Action::Lock { wait_us: 0, .. }) if self.units.keys.get(key).is_some_and(KeyLock::is_stamped) => {
+                Ok(Reply::Integer(0))
+            }
             Some(&Action::Propose { unit }) if self.units.keys.get(key).is_none_or(KeyLock::takes_proposals) => {
                 Ok(self.propose(&running, unit, now_us))
             }

@@ -127,6 +127,11 @@ impl LockSet {
         Action::Propose { unit: self.unit }
     }
 
+    /// Returns the request that locks a key without a wait, so that the order of the keys does not matter.
+    pub fn lock_if_free(&self) -> Action {
+        Action::Lock { unit: self.unit, claim: Claim::Firm, waited_us: 0, wait_us: 0 }
+    }
+
     /// Makes the unit use `keys` without their locks.
     pub fn visit(&mut self, keys: &[Key]) {
         self.visited.extend(keys.iter().cloned());

@@ -42,6 +42,8 @@ fn a_unit_takes_the_round_trips_that_the_manual_states() {
         (multi(format!("INCR {near}\nEXPIRE {near} 900")), 0, "*2\r\n:1\r\n:1\r\n"),
         (multi(format!("INCR {far}\nEXPIRE {far} 900\nRPUSH {queue} a b")), 1, "*3\r\n:4\r\n:1\r\n:2\r\n"),
         (multi(format!("INCR {near}\nINCR {far}")), 3, "*2\r\n:2\r\n:5\r\n"),
+        (multi(format!("INCR {far}\nEXPIRE {far} 900\nINCR {near}")), 1, "*3\r\n:6\r\n:1\r\n:3\r\n"),
+        (multi(format!("INCR {far}\nLPOP key{{{near}}}")), 1, "*2\r\n:7\r\n$-1\r\n"),
         (encode(&format!("LPOP {queue}")), 1, "$1\r\na\r\n"),
         (multi(format!("LPOP {queue}")), 2, "*1\r\n$1\r\nb\r\n"),
     ] {
@@ -61,5 +63,29 @@ fn the_transactions_of_two_zones_lose_no_update() {
         let _connections = [0, 1, 2].map(|at| cluster.submit(at, &input));
         cluster.rest(20 * ROUND_TRIP_US);
         assert_eq!(cluster.exchange_slowly(&encode(&format!("GET {key}"))), bulk("ababab"));
+    }
+}
+
+#[test]
+fn leading_bundles_from_two_zones_pass_both_keys_in_one_order() {
+    let mut cluster = two_zones();
+    let (a, b) = (cluster.key_at(1), cluster.key_at(2));
+    let mut connections = [(0, &b, &a), (1, &b, &a), (2, &a, &b)]
+        .map(|(at, far, near)| cluster.submit(at, &encode(&format!("MULTI\nINCR {far}\nINCR {near}\nEXEC"))));
+    cluster.rest(40 * ROUND_TRIP_US);
+    let mut outputs: Vec<String> = connections.iter_mut().map(read).collect();
+    outputs.sort();
+    assert_eq!(outputs, [1, 2, 3].map(|count| format!("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:{count}\r\n:{count}\r\n")));
+}
+
+#[test]
+fn a_leading_bundle_takes_effect_once_if_its_owner_dies() {
+    for writes_arrive in [false, true] {
+        let mut cluster = two_zones();
+        let (near, far) = (cluster.key_at(1), cluster.key_at(2));
+        let input = encode(&format!("MULTI\nINCR {far}\nINCR {near}\nEXEC"));
+        let output = cluster.exchange_while_owner_dies(&far, &input, writes_arrive);
+        assert!(output.ends_with("*2\r\n:1\r\n:1\r\n"), "{output}");
+        assert_eq!(cluster.exchange_slowly(&encode(&format!("GET {far}"))), bulk("1"));
     }
 }
