@@ -83,7 +83,9 @@ impl Coordinator {
             self.begin_attempt(cx, &mut running, to)?
         } else {
             let wait_us = expiry::wait_us(&running, running.deadline_us.saturating_sub(cx.now.mono_us));
-            let ticket = expiry::ticket(self.ticket(), cx.now.wall_ms + wait_us / 1_000);
+            // A client grants leases as soon as this node is upgraded, and may write a newer value after one has ended.
+            let valid_us = wait_us.min(running.lease.ends_us.saturating_sub(cx.now.mono_us));
+            let ticket = expiry::ticket(self.ticket(), cx.now.wall_ms + valid_us / 1_000);
             self.send_forward(cx, &running, to, ticket)?;
             cx.stats.add("forwards_total", 1);
             running.wake_us = cx.now.mono_us + wait_us;

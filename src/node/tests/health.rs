@@ -4,9 +4,9 @@ use super::{Cluster, put, text};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::op::{Op, Response};
 use crate::data::terms::Terms;
-use crate::node::event::{Event, News};
+use crate::node::event::{ClientRequest, Event, News};
 use crate::node::injected_bugs::InjectedBug;
-use crate::ring::record::{LATEST_VERSION, RECORD_VERSION};
+use crate::ring::record::{LATEST_VERSION, OUTCOMES_VERSION, RECORD_VERSION};
 
 const ALARMS: &str = "peers_unresponsive_total";
 const PROBES: &str = "health_probes_total";
@@ -165,4 +165,18 @@ fn a_lagging_owner_asks_only_a_nearby_peer_at_one() {
         let Response { result, receipt } = cluster.at_level(0, Op::Get, Consistency::ONE);
         assert_eq!((result, receipt.is_degraded(), receipt.took_us), (Ok(text(value)), value == "old", took_us));
     }
+}
+
+#[test]
+fn a_forwarded_write_keeps_to_its_clients_lease_during_an_upgrade() {
+    let mut cluster = Cluster::of(&["z"; 5], 1);
+    cluster.set_version(OUTCOMES_VERSION);
+    let (ticket, request) = (u64::MAX, cluster.request("k", put("old"), Consistency::default()));
+    cluster.stalled = Some((0, cluster.now.mono_us + 200_000));
+    cluster.nodes[4].1.extend_lease(ticket, cluster.now.mono_us + 90_000);
+    cluster.deliver(4, Event::Request(ClientRequest { ticket, request, terms: None, sole: false }));
+    pass(&mut cluster, 100);
+    cluster.run(1, "k", put("new"));
+    assert!(cluster.answer(ticket).0.result.is_err());
+    assert_eq!(cluster.run(0, "k", Op::Get), text("new"));
 }
