@@ -2,7 +2,7 @@
 
 use super::{Cluster, put, text};
 use crate::data::consistency::{Consistency, Level};
-use crate::data::op::{Op, Response};
+use crate::data::op::{Op, Request, Response};
 use crate::data::terms::Terms;
 use crate::node::event::{ClientRequest, Event, News};
 use crate::node::injected_bugs::InjectedBug;
@@ -179,4 +179,15 @@ fn a_forwarded_write_keeps_to_its_clients_lease_during_an_upgrade() {
     cluster.run(1, "k", put("new"));
     assert!(cluster.answer(ticket).0.result.is_err());
     assert_eq!(cluster.run(0, "k", Op::Get), text("new"));
+}
+
+#[test]
+fn a_retry_does_not_await_an_owner_that_cannot_answer_in_time() {
+    let mut cluster = Cluster { delay_us: 100_000, ..Cluster::of(&["a", "a", "b"], 1) };
+    let near = (0..3).find(|node| cluster.view.zone_name(cluster.nodes[*node].0) == "a").unwrap();
+    cluster.run(near, "k", put("v"));
+    pass(&mut cluster, 500);
+    let retry = Request { fresh: false, ..cluster.request("k", put("w"), Consistency::default()) };
+    let Response { result, receipt } = cluster.call(near, retry, Terms::default()).0;
+    assert!(result.is_ok() && receipt.took_us < 10_000, "{result:?}, {receipt:?}");
 }

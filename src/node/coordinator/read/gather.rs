@@ -342,13 +342,18 @@ impl Coordinator {
             }
             self.send_read(cx, node, ticket, &running, &reads, digest);
         }
+        // The timer of an optional read ends it, so a faster owner that it has not asked is no reason to hurry.
+        let others = unasked_owners(cx, running.partition, &reads).into_iter().filter(|_| !reads.best_effort);
+        let hedge = self.peers.hedge_us(reads.awaited(), others);
+        if reads.find_prior_attempt && !reads.hedged && !running.request.fresh {
+            // The search ends at the hedge delay, so waiting for these owners would gain nothing.
+            let too_slow: NodeSet = reads.awaited().filter(|node| self.peers.round_trip_us(*node) > hedge).collect();
+            reads.silent.extend(too_slow.iter());
+        }
         if reads.is_enough() || reads.best_effort && reads.expected().next().is_none() {
             return self.decide(cx, running, reads);
         }
         running.asked_us = now_us;
-        // The timer of an optional read ends it, so a faster owner that it has not asked is no reason to hurry.
-        let others = unasked_owners(cx, running.partition, &reads).into_iter().filter(|_| !reads.best_effort);
-        let hedge = self.peers.hedge_us(reads.awaited(), others);
         let all_respond = || reads.expected().all(|node| !self.peers.is_unresponsive(node));
         running.wake_us = running.deadline_us.min(if reads.hedged && all_respond() {
             next_check_us(cx, &running, &reads)
