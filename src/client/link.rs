@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::RecvError;
 use tokio::time::{Instant, timeout};
 
+use super::lease::Leases;
 use super::messages::{Outgoing, Received};
 use crate::data::op::{RequestError, Response};
 use crate::net::entropy;
@@ -123,11 +124,8 @@ const STUCK_BYTES_MAX: u64 = 16 << 10;
 
 /// One in this many requests of a link renews the round trip for its leases.
 const ROUND_TRIP_SAMPLING: u64 = 31;
-/// A write has a lease only this soon after an answered request. Otherwise the node could underestimate its transit delay by more
-/// than the lease's margin.
-const MEASURED_MS: u64 = 30_000;
-/// A larger write has no lease, because it may take that long to arrive.
-const LEASED_BYTES_MAX: usize = 16 << 10;
+/// A larger write has no lease, because its time to arrive would outweigh the gain.
+const LEASED_BYTES_MAX: usize = 256 << 10;
 /// A write leaves its node after this many steps of its lease without a packet. The first of them ends with a ping.
 const QUIET_STEPS: u32 = ClientLease::STEPS - 1;
 
@@ -175,6 +173,7 @@ const CLOCK_SKIP_MS: u64 = 60_000;
 pub(crate) struct Link {
     wire: Box<dyn FrameSender>,
     shared: Arc<LinkState>,
+    leases: Leases,
 }
 
 /// The requests in flight on one link, with its health statistics. It is created before the link, because frames can
@@ -199,8 +198,6 @@ pub(crate) struct LinkState {
     answers: AtomicU64,
     /// A decaying maximum of recent reply latencies, in microseconds.
     slowest_us: AtomicU64,
-    /// The age of the link up to which the node measures transit delays well enough for leases.
-    measured_until_ms: AtomicU64,
     /// The transport's round trip, as sampled for a recent write.
     round_trip_us: AtomicU64,
     /// The age of the link at its latest ping, in shortest steps of a lease.
@@ -222,7 +219,6 @@ impl LinkState {
             last_event_ticket: AtomicU64::new(0),
             answers: AtomicU64::new(0),
             slowest_us: AtomicU64::new(0),
-            measured_until_ms: AtomicU64::new(0),
             round_trip_us: AtomicU64::new(0),
             pinged_step: AtomicU64::new(0),
             over: OnceLock::new(),
@@ -361,6 +357,16 @@ fn is_expired_in_transit(message: &ServerMessage) -> bool {
     )
 }
 
+/// Returns true if an error before the deadline is due to the write's lease. A serial write, and one that needed a later
+/// timestamp, report that as a timeout. A prompt timeout comes from a node that is cut off.
+fn is_cut_short(message: &ServerMessage, lease: ClientLease, took_us: u64) -> bool {
+    let ServerMessage::Response { response: Response { result: Err(error), .. }, .. } = message else { return false };
+    match error {
+        RequestError::Timeout { .. } => took_us >= lease.lease_us() / 2,
+        _ => *error == RequestError::lease_ended(),
+    }
+}
+
 impl Drop for Link {
     fn drop(&mut self) {
         self.wire.close("no longer needed");
@@ -369,7 +375,8 @@ impl Drop for Link {
 
 impl Link {
     pub fn new(wire: Box<dyn FrameSender>, shared: Arc<LinkState>) -> Self {
-        Self { wire, shared }
+        let leases = Leases::new(shared.created.elapsed().as_micros() as u64);
+        Self { wire, shared, leases }
     }
 
     pub fn is_over(&self) -> bool {
@@ -400,18 +407,17 @@ impl Link {
     ) -> Result<Received, CallFailure> {
         let number = self.shared.next_ticket.fetch_add(1, Ordering::Relaxed);
         let (built, skipped_ms) = (entropy::instant(), self.shared.skipped_ms.load(Ordering::Relaxed));
-        let age_ms = (built - self.shared.created).as_millis() as u64;
-        let id = transit::ticket(number, age_ms + skipped_ms);
+        let age_us = (built - self.shared.created).as_micros() as u64;
+        let id = transit::ticket(number, age_us / 1_000 + skipped_ms);
         let outgoing: Outgoing = build_message(id).into();
         let expires_after = match &outgoing.message {
             ClientMessage::Request { request, .. } => Duration::from_micros(request.timeout_us),
             _ => Duration::ZERO,
         };
         let Some(frame) = outgoing.encode(self.wire.version()) else { return Ok(Received::not_finalized(id)) };
-        let is_measured = age_ms < self.shared.measured_until_ms.load(Ordering::Relaxed);
-        let lease = self.lease(number, frame.len(), limits).filter(|_| is_measured);
+        let lease = self.lease(number, age_us, frame.len(), limits);
         let frame = match lease {
-            Some(lease) => codec::encode_v7(&ClientMessageV7::Leased { lease_us: lease.lease_us(), frame }),
+            Some((lease, _)) => codec::encode_v7(&ClientMessageV7::Leased { lease_us: lease.lease_us(), frame }),
             None => frame,
         };
         let (asker, mut answer) = oneshot::channel();
@@ -440,10 +446,19 @@ impl Link {
             None => self.wait(&mut answer, limits.longest, path_stats).await,
         };
         match waited {
-            Ok(Ok(received)) => {
-                self.shared.handle_answer(began.elapsed());
+            Ok(Ok(mut received)) => {
+                let answered = entropy::instant();
+                self.shared.handle_answer(answered - began);
+                let took_us = (answered - built).as_micros() as u64;
                 if !expires_after.is_zero() {
-                    self.shared.measured_until_ms.store(age_ms + MEASURED_MS, Ordering::Relaxed);
+                    self.leases.note_answer(age_us, took_us);
+                }
+                if let Some((lease, _)) = lease
+                    && answered - built < expires_after
+                    && is_cut_short(&received.message, lease, took_us)
+                {
+                    self.leases.note_lapse(age_us + took_us, lease);
+                    received.has_lapsed = true;
                 }
                 if is_expired_in_transit(&received.message) && built.elapsed() < expires_after {
                     self.shared.skip_clock(skipped_ms);
@@ -473,8 +488,8 @@ impl Link {
         self.wire.version() >= PROVENANCE_VERSION
     }
 
-    /// Returns the lease of request `number`, if it may have one that ends before its time limit.
-    fn lease(&self, number: u64, bytes: usize, limits: WaitLimits) -> Option<ClientLease> {
+    /// Returns the lease of request `number` and the time to stay for it, if it may have one that ends before its time limit.
+    fn lease(&self, number: u64, age_us: u64, bytes: usize, limits: WaitLimits) -> Option<(ClientLease, Duration)> {
         if limits.failover != Failover::AfterLease || bytes > LEASED_BYTES_MAX || !self.has_leases() {
             return None;
         }
@@ -483,8 +498,12 @@ impl Link {
         if number.is_multiple_of(ROUND_TRIP_SAMPLING) || round_trip_us.load(Ordering::Relaxed) == 0 {
             round_trip_us.store(self.wire.path_stats().round_trip.as_micros() as u64, Ordering::Relaxed);
         }
-        let lease = ClientLease::new(round_trip_us.load(Ordering::Relaxed), slowest_us.load(Ordering::Relaxed));
-        (Duration::from_micros(lease.wait_us()) < limits.longest).then_some(lease)
+        // Like the time limit, the lease allows for sending at 1 MB/s.
+        let transit_us = round_trip_us.load(Ordering::Relaxed) + bytes as u64 / u64::from(ClientLease::STEPS);
+        let (lease, stay_us) =
+            self.leases.grant(age_us, ClientLease::new(transit_us, slowest_us.load(Ordering::Relaxed)));
+        let stay = Duration::from_micros(stay_us);
+        (stay < limits.longest).then_some((lease, stay))
     }
 
     /// Waits up to `longest` for the reply to a write, or until its lease has ended and the node is silent. It counts steps
@@ -493,12 +512,12 @@ impl Link {
         &self,
         answer: &mut oneshot::Receiver<Received>,
         longest: Duration,
-        lease: ClientLease,
+        (lease, stay): (ClientLease, Duration),
     ) -> Result<Result<Received, RecvError>, WaitEnd> {
         let (began, step) = (entropy::instant(), Duration::from_micros(lease.wait_us()) / ClientLease::STEPS);
         let (mut packets, mut quiet_steps, mut left) = (None, 0, longest);
-        // The first step only takes a baseline, so the loop outlasts the lease.
-        while quiet_steps < QUIET_STEPS {
+        // The first step only takes a baseline.
+        while quiet_steps < QUIET_STEPS || began.elapsed() < stay {
             if quiet_steps > 0 {
                 self.ping();
             }
@@ -621,7 +640,6 @@ mod tests {
             let frames = Arc::new(Mutex::new(Vec::new()));
             let wire = Acknowledges { version, is_live, frames: frames.clone() };
             let link = Link::new(Box::new(wire), Arc::new(LinkState::new(16, 1 << 20)));
-            link.shared.measured_until_ms.store(u64::MAX, Ordering::Relaxed);
             let (longest, began) = (Duration::from_millis(if leaves { 60_000 } else { 300 }), entropy::instant());
             let write = |ticket| ClientMessage::Request { ticket, request: Request::new(Key::new("k"), Op::Delete) };
             let result = link.call(write, WaitLimits { longest, failover: Failover::AfterLease }).await;
@@ -634,6 +652,17 @@ mod tests {
                 _ => assert_eq!(version, 8),
             }
         }
+    }
+
+    #[test]
+    fn a_timeout_at_the_end_of_a_lease_is_a_lapse() {
+        let is_lapse = |error, took_us| {
+            let response = Response { result: Err(error), receipt: Default::default() };
+            is_cut_short(&ServerMessage::Response { ticket: 1, response }, ClientLease::new(0, 0), took_us)
+        };
+        let timed_out = || RequestError::Timeout { needed: 2, got: 1, missing: Vec::new(), mutation: true };
+        assert!(is_lapse(RequestError::lease_ended(), 0) && is_lapse(timed_out(), 88_000));
+        assert!(!is_lapse(RequestError::WrongType, 88_000) && !is_lapse(timed_out(), 1_000));
     }
 
     #[tokio::test]

@@ -22,6 +22,8 @@ pub(crate) struct Received {
     pub proof: Option<Box<Proof>>,
     /// Comes with a layout, from protocol version 9.
     pub fitness: Option<Box<Fitness>>,
+    /// True for an error that a longer lease might have avoided.
+    pub has_lapsed: bool,
 }
 
 impl From<ClientMessage> for Outgoing {
@@ -64,27 +66,37 @@ impl Outgoing {
 impl Received {
     pub fn decode(frame: &[u8], limit: usize) -> Result<Self, DecodeError> {
         if !codec::is_v7(frame) {
-            return Ok(Self { message: codec::decode(frame, limit)?, proof: None, fitness: None });
+            return Ok(Self { message: codec::decode(frame, limit)?, proof: None, fitness: None, has_lapsed: false });
         }
         let (message, proof) = match codec::decode_v7(frame, limit)? {
             ServerMessageV7::Response { ticket, response, proof } => {
                 (ServerMessage::Response { ticket, response }, proof)
             }
             ServerMessageV7::WithFitness { message, fitness } => {
-                return Ok(Self { message: *message, proof: None, fitness: Some(Box::new(fitness)) });
+                return Ok(Self {
+                    message: *message,
+                    proof: None,
+                    fitness: Some(Box::new(fitness)),
+                    has_lapsed: false,
+                });
             }
             ServerMessageV7::WithPolicy { message, proof, policy } => {
                 (*message, Proof { policy: Some(Arc::new(policy)), ..proof })
             }
         };
-        Ok(Self { message, proof: Some(Box::new(proof)), fitness: None })
+        Ok(Self { message, proof: Some(Box::new(proof)), fitness: None, has_lapsed: false })
     }
 
     /// Returns the refusal that an upgraded node gives while its cluster still has nodes of an earlier release.
     pub fn not_finalized(ticket: u64) -> Self {
         let response = Response { result: Err(TermsError::NotFinalized.into()), receipt: Default::default() };
         let proof = Proof { error: Some(TermsError::NotFinalized), ..Proof::default() };
-        Self { message: ServerMessage::Response { ticket, response }, proof: Some(Box::new(proof)), fitness: None }
+        Self {
+            message: ServerMessage::Response { ticket, response },
+            proof: Some(Box::new(proof)),
+            fitness: None,
+            has_lapsed: false,
+        }
     }
 }
 

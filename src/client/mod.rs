@@ -40,6 +40,7 @@ mod answer;
 mod calls;
 mod direct;
 mod error;
+mod lease;
 mod link;
 mod lists;
 mod messages;

@@ -56,6 +56,11 @@ impl ClientLease {
         Self { step_us: (Self::STEP_US_MIN + round_trip_us).max(slowest_us / 3) }
     }
 
+    /// Lengthens the lease so that the client waits for at least `wait_us`.
+    pub(crate) fn at_least(self, wait_us: u64) -> Self {
+        Self { step_us: self.step_us.max(wait_us / u64::from(Self::STEPS)) }
+    }
+
     pub(crate) fn lease_us(self) -> u64 {
         self.wait_us() - self.step_us / 2
     }

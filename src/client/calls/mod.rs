@@ -142,12 +142,14 @@ impl Calls {
             if let Some(received) = answered.as_mut().ok().and_then(|reply| reply.proof.take()) {
                 *proof = *received;
             }
+            let has_lapsed = answered.as_ref().is_ok_and(|reply| reply.has_lapsed);
             let failure = match answered.map(|reply| reply.message) {
                 Ok(ServerMessage::Response { response: Response { result: Ok(reply), receipt }, .. }) => {
                     return Ok(Success { reply, receipt, attempts: tries.attempts });
                 }
                 Ok(ServerMessage::Response { response: Response { result: Err(error), receipt }, .. }) => {
-                    FailedAttempt::refused(error, receipt)
+                    let failure = FailedAttempt::refused(error, receipt);
+                    FailedAttempt { has_lapsed: has_lapsed || failure.has_lapsed, ..failure }
                 }
                 Ok(other) => return Err(unexpected("a response", &other)),
                 Err(mut failure) => {
