@@ -8,7 +8,9 @@ use crate::api::resp::cluster::failover::ClusterClient;
 use crate::api::resp::cluster::placement::{Placement, address};
 use crate::api::resp::plan::Plan;
 use crate::api::resp::protocol::outcome::{Code, ErrorReply};
+use crate::data::id::NodeId;
 use crate::ring::slot;
+use crate::ring::view::View;
 
 /// Returns the slot of the first key of a plan, if it has a key.
 pub(in crate::api::resp) fn slot_of(plan: &Plan) -> Option<u16> {
@@ -41,14 +43,19 @@ pub(in crate::api::resp) fn for_outdated_map<B: Backend>(
     offset: u16,
     client: &mut ClusterClient,
 ) -> Option<ErrorReply> {
-    let view = backend.member()?.view();
-    let first = view.owners(slot::partition_of_slot(slot, view.layout.partitions)).next()?;
-    if first == Backend::me(backend) || !view.is_up(first) || view.is_changing() || backend.misfit().is_some() {
-        return None;
-    }
+    let node = backend.member().filter(|_| backend.misfit().is_none())?;
+    let view = node.view();
+    let first = other_master(&view, slot, Backend::me(backend), |peer| node.health().is_unresponsive(peer))?;
     let (host, port) = address(view.member(first)?);
     let port = port.checked_add(offset)?;
     client.record_misrouted(slot, Backend::wall_ms(backend)).then(|| format!("MOVED {slot} {host}:{port}").into())
+}
+
+/// Returns the first owner of `slot` if a client should use it in place of `me`. A failed node counts as up for some seconds, in
+/// which its clients try the other nodes.
+fn other_master(view: &View, slot: u16, me: NodeId, is_unresponsive: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+    let first = view.owners(slot::partition_of_slot(slot, view.layout.partitions)).next()?;
+    (first != me && view.is_up(first) && !view.is_changing() && !is_unresponsive(first)).then_some(first)
 }
 
 /// Returns the `MOVED` reply for a command on `slot` if this node takes no requests. It names the first owner that is
@@ -73,5 +80,22 @@ pub(in crate::api::resp) fn replace_refusal<B: Backend>(
     match error.code_if_not_applied() {
         Some(Code::OutOfService) => moved(backend, slot).unwrap_or(error),
         _ => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::id::Partition;
+    use crate::ring::record::Record;
+    use crate::ring::record::tests::layout;
+
+    #[test]
+    fn a_client_is_redirected_only_to_another_master_that_responds() {
+        let view = View::of_record(&Record::first(layout(3, &["n1", "n2", "n3"]))).all_up();
+        let owners: Vec<NodeId> = view.owners(Partition(0)).collect();
+        assert_eq!(other_master(&view, 0, owners[1], |_| false), Some(owners[0]));
+        assert_eq!(other_master(&view, 0, owners[0], |_| false), None);
+        assert_eq!(other_master(&view, 0, owners[1], |peer| peer == owners[0]), None);
     }
 }
