@@ -347,8 +347,9 @@ impl Coordinator {
         let hedge = self.peers.hedge_us(reads.awaited(), others);
         if reads.find_prior_attempt && !reads.hedged && !running.request.fresh {
             // The search ends at the hedge delay, so waiting for these owners would gain nothing.
-            let too_slow: NodeSet = reads.awaited().filter(|node| self.peers.round_trip_us(*node) > hedge).collect();
-            reads.silent.extend(too_slow.iter());
+            let too_slow: Vec<NodeId> =
+                reads.awaited().filter(|node| self.peers.round_trip_us(*node) > hedge).collect();
+            reads.silent.extend(too_slow);
         }
         if reads.is_enough() || reads.best_effort && reads.expected().next().is_none() {
             return self.decide(cx, running, reads);
