@@ -129,6 +129,15 @@ fn only_a_pause_of_half_a_second_causes_a_takeover_and_only_one_pop_waits() {
 }
 
 #[test]
+fn the_first_pop_does_not_wait_if_a_plain_write_has_found_the_freeze() {
+    let mut cluster = Cluster { stalled: Some((0, u64::MAX)), ..with_jobs(InjectedBug::None) };
+    cluster.run(1, "other", put("v"));
+    (0..60).for_each(|_| cluster.tick(10));
+    let (coordinator, took_ms) = pop(&mut cluster, 1, 0);
+    assert!(coordinator == 1 && took_ms <= 30, "{took_ms} ms at node {coordinator}");
+}
+
+#[test]
 fn a_pop_that_discovers_a_closed_port_succeeds_at_the_next_owner() {
     let mut cluster = Cluster { isolated: Some(0), ..with_jobs(InjectedBug::None) };
     let closed = Event::News(News::PortClosed(cluster.nodes[0].0));

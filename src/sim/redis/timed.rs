@@ -77,7 +77,7 @@ pub(super) fn orders(world: &World, outage: &Outage, random: &mut Random) -> Vec
         add(at_us, node, tags[usize::from(random.chance(250_000))], *random.pick(&TEMPLATES));
     }
     for node in (0..plan.nodes).filter(|at| outage.spares(*at)) {
-        // A plain write finds that a peer is silent, but only a first-owner command starts the search for a relay.
+        // An idle shard sends no probe, so each needs an early command to find the fault.
         for (tag, template) in tags.into_iter().flat_map(|tag| [(tag, SET), (tag, LOCK)]) {
             add(outage.from_us + random.skewed(NOTICED_US), node, tag, template);
         }

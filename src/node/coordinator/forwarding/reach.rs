@@ -104,6 +104,18 @@ impl Coordinator {
         }
     }
 
+    /// Starts the search for an unresponsive peer, so that a later command finds its result ready.
+    pub(in crate::node::coordinator) fn search_ahead(&mut self, cx: &RequestContext, node: NodeId) {
+        let mut partitions = cx.replica.share.partitions(cx.view.layout.partitions);
+        if has_leases(cx)
+            && cx.view.is_up(node)
+            && let Some(since_us) = self.peers.silent_since_us(node)
+            && let Some(address) = partitions.find(|partition| cx.view.is_owner(*partition, node))
+        {
+            self.contacts.search(node, address, since_us, cx.now.mono_us);
+        }
+    }
+
     /// Shortens the search for a peer whose port is closed. A firewall on one link reports the same, so the relays are still asked.
     pub(crate) fn note_closed_port(&mut self, cx: &RequestContext, node: NodeId) {
         let address = cx.replica.share.partitions(cx.view.layout.partitions).next();
