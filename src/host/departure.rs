@@ -10,7 +10,7 @@ use crate::host::handle::Handle;
 use crate::host::peers::Peers;
 
 const POLL: Duration = Duration::from_millis(10);
-/// The limits of the three steps. The first exceeds the longest succession.
+/// The limits of the three steps. The first covers the default timeout of a command in flight.
 const YIELD_WAIT: Duration = Duration::from_secs(2);
 const LEAVE_WAIT: Duration = Duration::from_millis(500);
 const DRAIN_WAIT: Duration = Duration::from_secs(1);

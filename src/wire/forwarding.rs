@@ -54,6 +54,8 @@ pub(crate) enum ForwardingBody {
     ReplyLost {
         ticket: Ticket,
     },
+    /// A `LevelBody::KeysInUse` that needs a relay.
+    KeysInUse(Option<Vec<u64>>),
 }
 
 /// A request for its first owner that takes a detour, or a copy of one that is unanswered.

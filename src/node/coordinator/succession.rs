@@ -2,7 +2,7 @@
 //!
 //! Nodes learn the new order at different times, and two coordinators can pop one job. An owner that another has overtaken (the
 //! *predecessor*) therefore sends further commands back, and reports the keys that it still uses. Its *successor* holds the
-//! commands for those keys, and all commands until the first report.
+//! commands for those keys, and all commands until the first report. A successor that has not learned the order yet sends them back too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,21 +10,24 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::confirm::confirmation::Confirmation;
 use super::forward::{UNRESPONSIVE_US, adds_to_key_with_ttl};
+use super::forwarding::lease::stated_place;
+use super::node_set::NodeSet;
 use super::request::{InFlightRequest, Stage};
 use super::unit::lock::Part;
-use super::{Coordinator, RequestContext};
+use super::{Coordinator, Origin, RequestContext};
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, RequestError};
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::bundle::{Decline, Turn};
-use crate::wire::levels::LevelBody;
 
 /// The interval of a predecessor's reports, and of the checks of a command that waits.
 pub(super) const POLL_MS: u64 = 5;
-/// A succession ends after this long even if a key is still in use, so that the commands that wait do not time out.
-const SUCCESSION_US_MAX: u64 = 1_500_000;
+/// A predecessor stops reporting after this long even if a key is still in use.
+const SUCCESSION_US_MAX: u64 = 10_000_000;
+/// A predecessor sends commands back for this long after its last report.
+const SENDS_BACK_US: u64 = 1_500_000;
 /// With more keys in use, a report covers its whole partition.
 const KEYS_MAX: usize = 1_024;
 
@@ -35,12 +38,18 @@ struct Predecessor {
     until_us: u64,
 }
 
+struct Successor {
+    /// The time at which it overtook this node.
+    since_us: u64,
+    /// The time until which this node sends commands back.
+    until_us: u64,
+}
+
 /// Each collection has at most one entry for each other owner of each partition.
 #[derive(Default)]
 pub(super) struct Successions {
     predecessors: BTreeMap<(Partition, NodeId), Predecessor>,
-    /// The time at which each successor overtook this node.
-    successors: BTreeMap<(Partition, NodeId), u64>,
+    successors: BTreeMap<(Partition, NodeId), Successor>,
     /// The successors that await a further report.
     awaiting: BTreeSet<(Partition, NodeId)>,
     report_us: u64,
@@ -85,6 +94,14 @@ fn seeks_first_owner(cx: &mut RequestContext, running: &InFlightRequest) -> Resu
     })
 }
 
+/// Returns true if this node comes later in its own order of coordinators than in that of the request's sender.
+#[inline]
+fn is_overrated(cx: &RequestContext, running: &InFlightRequest) -> bool {
+    let Origin::Peer { ticket, .. } = running.origin else { return false };
+    let order = cx.view.coordinators(running.partition);
+    stated_place(ticket).is_some_and(|place| order.take(place + 1).all(|owner| owner != cx.options.me))
+}
+
 impl Coordinator {
     /// Returns the number of successors that wait for commands of this shard.
     pub(crate) fn waiting_successors(&self) -> usize {
@@ -98,8 +115,8 @@ impl Coordinator {
         if view.members().all(|member| view.yields(member.id) == before.yields(member.id)) {
             return;
         }
-        all.successors.retain(|_, since_us| now_us < *since_us + SUCCESSION_US_MAX);
-        (all.changed_us, all.report_us, all.ends_us) = (now_us, now_us, all.ends_us.max(now_us + SUCCESSION_US_MAX));
+        all.successors.retain(|_, successor| now_us < successor.until_us);
+        (all.changed_us, all.report_us) = (now_us, now_us);
         for partition in cx.replica.share.partitions(view.layout.partitions) {
             let stays = |node: NodeId| view.is_owner(partition, node) && before.is_owner(partition, node);
             for node in view.owners(partition).filter(|node| *node != me && stays(me) && stays(*node)) {
@@ -108,7 +125,7 @@ impl Coordinator {
                 match (leads(before), leads(view)) {
                     (true, false) => {
                         all.predecessors.remove(&place);
-                        all.successors.insert(place, now_us);
+                        all.successors.insert(place, Successor { since_us: now_us, until_us: now_us });
                         all.awaiting.insert(place);
                     }
                     (false, true) => {
@@ -142,16 +159,23 @@ impl Coordinator {
         for key in self.units.keys_in_use() {
             in_use.entry(cx.view.partition_of(&key.bytes)).or_default().insert(hash(key));
         }
-        let Successions { successors, awaiting, report_us, .. } = &mut self.successions;
-        *report_us = now_us + POLL_MS * 1_000;
-        awaiting.retain(|&(partition, node)| {
-            let lasts =
-                successors.get(&(partition, node)).is_some_and(|since_us| now_us < since_us + SUCCESSION_US_MAX);
-            let used = in_use.get(&partition).filter(|_| lasts && cx.view.is_up(node));
+        self.successions.report_us = now_us + POLL_MS * 1_000;
+        self.successions.ends_us = self.successions.ends_us.max(now_us + SENDS_BACK_US);
+        for (partition, node) in std::mem::take(&mut self.successions.awaiting) {
+            let mut used = None;
+            if let Some(successor) = self.successions.successors.get_mut(&(partition, node)) {
+                successor.until_us = now_us + SENDS_BACK_US;
+                let lasts = now_us < successor.since_us + SUCCESSION_US_MAX && cx.view.is_up(node);
+                used = in_use.get(&partition).filter(|_| lasts);
+            }
             let keys: Vec<u64> = used.into_iter().flatten().copied().collect();
-            cx.out.send_level(node, partition, LevelBody::KeysInUse((keys.len() <= KEYS_MAX).then_some(keys)));
-            used.is_some()
-        });
+            self.send_keys_in_use(cx, (partition, node), (keys.len() <= KEYS_MAX).then_some(keys));
+            if used.is_some() {
+                // A report has no answer, so only probes can show that it needs a relay.
+                self.peers.expect(node, partition, now_us);
+                self.successions.awaiting.insert((partition, node));
+            }
+        }
     }
 
     /// Takes a predecessor's report.
@@ -168,7 +192,8 @@ impl Coordinator {
         mut running: Box<InFlightRequest>,
     ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
         let (all, me, now_us) = (&self.successions, cx.options.me, cx.now.mono_us);
-        if now_us >= all.ends_us
+        let orders_differ = is_overrated(cx, &running);
+        if now_us >= all.ends_us && !orders_differ
             || cx.options.planted == InjectedBug::SuccessorsStartAtOnce
             || !seeks_first_owner(cx, &running)?
         {
@@ -177,7 +202,7 @@ impl Coordinator {
         let (partition, mut order) = (running.partition, running.owners_in_order(cx));
         order.retain(|node| *node == me || !self.is_replaced(cx, *node));
         let has_successor = order.iter().take_while(|node| **node != me).any(|node| {
-            all.successors.get(&(partition, *node)).is_some_and(|since_us| now_us < since_us + SUCCESSION_US_MAX)
+            orders_differ || all.successors.get(&(partition, *node)).is_some_and(|it| now_us < it.until_us)
         });
         let near = order.iter().filter(|node| !running.is_remote_owner(cx, **node));
         let is_in_use = near.filter_map(|node| all.predecessors.get(&(partition, *node))).any(|predecessor| {
@@ -189,10 +214,25 @@ impl Coordinator {
             // The bundle is bound to this node, so its driver must probe the owners again.
             self.decline(cx, running, Decline::OwnerUnheard)?;
         } else if has_successor && running.is_forwarded() {
+            // The sender may have left a failed successor, which this node must then find too.
+            if let Some(first) = order.first() {
+                self.peers.expect(*first, partition, now_us);
+            }
             self.finish(cx, running, Err(passed_on()))?;
+        } else if has_successor
+            && running.attempt.is_timed()
+            && let Some(to) = self.route(cx, &running, &NodeSet::default())?
+        {
+            // The order has changed while the request waited here. One that an owner has refused has an untimed attempt.
+            running.confirmation = Confirmation::Unasked;
+            self.forward_first(cx, running, to)?;
         } else if is_in_use {
             // A voucher would not show the predecessor's last writes.
             running.confirmation = Confirmation::Unasked;
+            // The request may try each owner again if the order changes meanwhile.
+            if !has_successor {
+                running.attempt = Default::default();
+            }
             self.delay(cx, running, POLL_MS);
         } else {
             return Ok(Some(running));

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use super::{Cluster, put};
 use crate::data::consistency::Consistency;
-use crate::data::op::{Op, Outcome, Reply, RequestError};
+use crate::data::op::{Key, Op, Outcome, Reply, Request, RequestError};
 use crate::data::terms::Terms;
 use crate::node::event::{ClientRequest, Event, News};
 use crate::node::injected_bugs::InjectedBug;
+use crate::wire::unit::{Action, Claim, Envelope, LockId};
 
 impl Cluster {
     /// Gives the `informed` nodes a view in which exactly the `yielding` nodes yield.
@@ -71,6 +72,49 @@ fn a_sender_with_the_old_order_is_sent_back() {
     assert!(!cluster.answers.contains_key(&ticket));
     cluster.announce_yielding(&[0], &[2]);
     assert_eq!(cluster.answer(ticket).0.receipt.coordinator, Some(cluster.nodes[1].0));
+}
+
+#[test]
+fn a_successor_runs_nothing_before_it_has_learned_the_order() {
+    let mut cluster = Cluster::new();
+    cluster.announce_yielding(&[0], &[2]);
+    let request = cluster.request("k", claim(), Consistency::default());
+    let ticket = cluster.submit(2, request, Terms::default());
+    (0..600).for_each(|_| cluster.tick(1));
+    assert!(!cluster.answers.contains_key(&ticket));
+    cluster.announce_yielding(&[0], &[0, 1]);
+    assert_eq!(cluster.answer(ticket).0.receipt.coordinator, Some(cluster.nodes[1].0));
+}
+
+#[test]
+fn a_long_unit_keeps_its_key_despite_a_cut_link_or_a_second_succession() {
+    let act = |cluster: &mut Cluster, action: Action| {
+        let request = Request::new(Key::new("k"), Envelope { action, op: Op::Exists }.into_op());
+        cluster.call(0, request, Terms::default()).0.result.unwrap();
+    };
+    for (cut, yielding) in [(None, vec![0]), (Some((0, 1)), vec![0]), (None, vec![0, 1])] {
+        let mut cluster = Cluster::new();
+        let lock_id = LockId { unit: 1, node: cluster.nodes[0].0 };
+        let hold_for_a_second = |cluster: &mut Cluster| {
+            for _ in 0..100 {
+                cluster.tick(10);
+                act(cluster, Action::Renew(lock_id));
+            }
+        };
+        act(&mut cluster, Action::Lock { unit: 1, claim: Claim::Running, waited_us: 0, wait_us: 100_000 });
+        cluster.cut.extend(cut);
+        cluster.announce_yielding(&[0], &[0, 1, 2]);
+        hold_for_a_second(&mut cluster);
+        let request = cluster.request("k", claim(), Consistency::default());
+        let ticket = cluster.submit(1, request, Terms::default());
+        cluster.announce_yielding(&yielding, &[0, 1, 2]);
+        hold_for_a_second(&mut cluster);
+        assert!(!cluster.answers.contains_key(&ticket), "{cut:?} {yielding:?}");
+        act(&mut cluster, Action::End(lock_id));
+        let (response, _) = cluster.answer(ticket);
+        assert_eq!(response.result, Ok(Reply::Integer(0)));
+        assert_eq!(response.receipt.coordinator, Some(cluster.nodes[yielding.len()].0));
+    }
 }
 
 #[test]

@@ -400,6 +400,7 @@ fn forwarding() -> String {
         (Leg::To(NodeId(2)), ForwardingBody::Request(Box::new(relayed))),
         (Leg::From(NodeId(2)), reply),
         (Leg::Direct, ForwardingBody::ReplyLost { ticket: 7 }),
+        (Leg::To(NodeId(2)), ForwardingBody::KeysInUse(Some(vec![5]))),
     ];
     pin("LevelBody", messages.map(|(leg, body)| LevelBody::Forwarding(Forwarding { leg, body })))
 }

@@ -2,12 +2,12 @@
 //!
 //! A sender starts no other attempt of a write before the lease has ended, unless the owner has replied or its process is dead.
 
-use super::lease::{LEASE_MAX_US, Lease};
+use super::lease::{LEASE_MAX_US, Lease, with_place};
 use super::reach::Reach;
 use super::{CHECK_US, Way};
 use crate::data::id::NodeId;
 use crate::data::op::{RequestError, Response};
-use crate::node::coordinator::forward::reads_one_replica;
+use crate::node::coordinator::forward::{UNRESPONSIVE_US, reads_one_replica};
 use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::node::coordinator::succession::{POLL_MS, passed_on};
@@ -116,6 +116,13 @@ fn last_chance_us(running: &InFlightRequest) -> u64 {
     }
 }
 
+/// Returns the place among the coordinators that the owner `to` must have in its own view too. Nodes must answer even if their
+/// views keep differing, so a request that has waited for a takeover's time and for half of its own expects none.
+fn expected_place(cx: &RequestContext, running: &InFlightRequest, to: NodeId) -> Option<usize> {
+    let until_us = running.started_us.midpoint(running.deadline_us).max(running.started_us + UNRESPONSIVE_US);
+    cx.view.coordinators(running.partition).position(|owner| owner == to).filter(|_| cx.now.mono_us < until_us)
+}
+
 impl Coordinator {
     /// Returns how long one attempt between this node and a responsive `peer` may take, of the time that is left.
     pub(in crate::node::coordinator) fn attempt_us(&self, peer: NodeId, left_us: u64) -> u64 {
@@ -163,6 +170,7 @@ impl Coordinator {
         }
         running.wake_us = now_us + patience_us / 2;
         let ticket = Lease { ends_us, is_exclusive: running.is_sole() || running.lease.is_exclusive }.ticket(sequence);
+        let ticket = with_place(ticket, expected_place(cx, running, to));
         if way.is_relayed() {
             send_relayed(cx, running, (way, ticket), ends_us, None);
         } else {

@@ -4,10 +4,12 @@
 //! peer states the first lease in the request's ticket:
 //!
 //! ```text
-//! bit 62: set | bit 61: exclusive | bits 32 to 60: end, in milliseconds, modulo 2^29 | bits 0 to 31: sequence number
+//! bit 62: set | bit 61: exclusive | bits 32 to 60: end, in milliseconds, modulo 2^29 | bits 29 to 31: rank | bits 0 to 28: sequence number
 //! ```
 //!
 //! An end of 0 grants no lease. The owner refuses such a request at once, which shows the sender that it is alive.
+//!
+//! The rank is the receiver's place in the sender's order of coordinators, counted from 1. A rank of 0 states none.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +21,9 @@ use crate::wire::message::Ticket;
 
 const LEASED: Ticket = 1 << 62;
 const EXCLUSIVE: Ticket = 1 << 61;
+const RANK_SHIFT: u32 = 29;
+const RANK_MAX: u64 = 7;
+const SEQUENCE_MASK: u64 = (1 << RANK_SHIFT) - 1;
 const TIME_SHIFT: u32 = 32;
 const TIME_MASK: u64 = (1 << 29) - 1;
 
@@ -53,12 +58,24 @@ impl Lease {
 
     pub(super) fn ticket(self, sequence: Ticket) -> Ticket {
         let exclusive = if self.is_exclusive { EXCLUSIVE } else { 0 };
-        LEASED | exclusive | (((self.ends_us / 1_000) & TIME_MASK) << TIME_SHIFT) | (sequence & u64::from(u32::MAX))
+        LEASED | exclusive | (((self.ends_us / 1_000) & TIME_MASK) << TIME_SHIFT) | (sequence & SEQUENCE_MASK)
     }
 }
 
 pub(in crate::node::coordinator) fn is_leased(ticket: Ticket) -> bool {
     ticket >> 62 == 1
+}
+
+/// Adds the receiver's `place` among the coordinators, counted from 0, to a leased ticket.
+pub(super) fn with_place(ticket: Ticket, place: Option<usize>) -> Ticket {
+    let rank = place.map(|place| place as u64 + 1).filter(|rank| *rank <= RANK_MAX);
+    ticket | (rank.unwrap_or(0) << RANK_SHIFT)
+}
+
+/// Returns the place that [`with_place`] has added.
+#[inline]
+pub(in crate::node::coordinator) fn stated_place(ticket: Ticket) -> Option<usize> {
+    (((ticket >> RANK_SHIFT) & RANK_MAX) as usize).checked_sub(1).filter(|_| is_leased(ticket))
 }
 
 /// Returns true if the request with this ticket needs a lease, and its sender has granted none.
@@ -141,6 +158,8 @@ mod tests {
             let lease = Lease { ends_us: now_us + 100_000, is_exclusive };
             let ticket = lease.ticket(u64::MAX);
             assert!(is_leased(ticket) && !is_void(ticket));
+            let places = [None, Some(0), Some(6), Some(7)].map(|place| stated_place(with_place(ticket, place)));
+            assert_eq!(places, [None, Some(0), Some(6), None]);
             assert_eq!([now_us, now_us + 99_999].map(|at_us| Lease::of(ticket, at_us)), [lease; 2]);
             assert_eq!(Lease::of(ticket, now_us + 101_000).ends_us, 0);
             assert_eq!(Lease::of(ticket, 1_000_000).ends_us, 0, "the receiver has restarted");

@@ -65,6 +65,21 @@ impl Way {
 }
 
 impl Coordinator {
+    /// Sends a predecessor's report, through a relay if the link to its successor is cut.
+    pub(super) fn send_keys_in_use(
+        &self,
+        cx: &mut RequestContext,
+        (partition, peer): (Partition, NodeId),
+        keys: Option<Vec<u64>>,
+    ) {
+        match self.reach(cx, peer) {
+            reach::Reach::Through(hop) if hop != peer => {
+                Way { peer, hop, partition }.send(cx.out, ForwardingBody::KeysInUse(keys));
+            }
+            _ => cx.out.send_level(peer, partition, LevelBody::KeysInUse(keys)),
+        }
+    }
+
     /// Handles a message that `hop` has sent or relayed. `undecided` is as in [`Coordinator::start`].
     pub(crate) fn handle_forwarding(
         &mut self,
@@ -105,6 +120,10 @@ impl Coordinator {
                 self.take_forward_reply(cx, peer, ticket, *response, proof)?;
             }
             ForwardingBody::ReplyLost { ticket } => self.retry_at_same_owner(cx, peer, ticket)?,
+            ForwardingBody::KeysInUse(keys) if cx.view.is_owner(partition, peer) => {
+                self.take_keys_in_use(now_us, (partition, peer), keys);
+            }
+            ForwardingBody::KeysInUse(_) => {}
         }
         Ok(())
     }
