@@ -51,7 +51,14 @@ pub fn run_new_swarm_seeds(count: u64) {
     let summary = check_new_seeds("--swarm", count, |seed| sim::run_swarm(seed, &SimOptions::default()));
     let [checked, all] = ["sim_writes_checked", "sim_writes_acknowledged"].map(|name| summary.coverage[name]);
     assert!(checked * 10 >= all * 9, "the fate of only {checked} of {all} writes and removals was checked");
-    for met in ["workload_redis", "sim_redis_answers", "sim_phase_switch", "sim_backups_made"] {
+    for met in [
+        "workload_redis",
+        "sim_redis_answers",
+        "sim_phase_switch",
+        "sim_backups_made",
+        "reads_abridged_total",
+        "reads_abridged_repeated_total",
+    ] {
         assert!(summary.coverage.get(met).is_some_and(|count| *count > 0), "{met} was never covered");
     }
 }

@@ -21,7 +21,7 @@ impl Replica {
         let mut fork = Self::new(Incarnation::SERIAL, self.partitions.len() as u16, Objects::new(0, 0));
         fork.partitions[usize::from(partition.0)] = Some(Box::new(state));
         (fork.clock, fork.cluster_version) = (self.clock, self.cluster_version);
-        fork.op_id_window_ms = self.op_id_window_ms;
+        (fork.op_id_window_ms, fork.thresholds) = (self.op_id_window_ms, self.thresholds);
         fork.scores = self.scores.fork(partition);
         fork.journal = Some(Vec::new());
         Ok(fork)

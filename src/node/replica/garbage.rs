@@ -18,18 +18,34 @@ use crate::data::row::{Generation, Row, tally_is_live};
 use crate::node::injected_bugs::InjectedBug;
 use crate::storage::{Space, StoreError};
 
-/// A key is cluttered once a read has met this many rows of garbage.
-const CLUTTERED_ROWS: usize = 128;
-/// An expiry makes garbage only after this time, so that a small step of the clock outdates no range.
-const GRACE_MS: u64 = 1_000;
 /// One read passes about this much garbage outside the known ranges. It returns any further garbage, so that its own limit applies.
 const PASSED_BYTES_MAX: usize = 1 << 20;
-/// A scan fetches this many rows, or about this many bytes, before it evaluates them.
-const STEP_ROWS: usize = 64;
+/// A scan fetches at most about this many bytes before it evaluates them.
 const STEP_BYTES: usize = 64 << 10;
 /// The memory limit of one shard's [`Clutter`], and the allowance for each key besides its name and its ranges.
 const BYTES_MAX: usize = 16 << 20;
 const KEY_BYTES: usize = 160;
+
+/// The sizes from which skipping pays. No reply may depend on them.
+#[derive(Clone, Copy)]
+pub(crate) struct Thresholds {
+    /// A key is cluttered once a read has met this many rows of garbage.
+    cluttered_rows: usize,
+    /// An expiry makes garbage only after this time, so that a small step of the clock outdates no range.
+    grace_ms: u64,
+    /// A scan fetches at most this many rows before it evaluates them.
+    step_rows: usize,
+    /// Each row of garbage counts as this many toward the size from which a range is remembered.
+    row_weight: usize,
+    /// The rules of a key are read whole if they are at most this many.
+    pub(super) whole_rules: usize,
+}
+
+impl Thresholds {
+    pub const REAL: Self = Self { cluttered_rows: 128, grace_ms: 1_000, step_rows: 64, row_weight: 1, whole_rules: 64 };
+    /// For the small and short-lived keys of the simulator.
+    pub const EAGER: Self = Self { cluttered_rows: 1, grace_ms: 10, step_rows: 2, row_weight: 64, whole_rules: 1 };
+}
 
 /// The garbage that a read may leave out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -202,6 +218,7 @@ struct Skipping {
     prefix: Vec<u8>,
     known: KeyGarbage,
     sieve: Sieve,
+    thresholds: Thresholds,
     passed_bytes: usize,
 }
 
@@ -256,7 +273,7 @@ impl Skipping {
             try_scan(overlay, Space::Rows, &next, &until, |at, value| {
                 rows.push((at.to_vec(), value.len(), decode_row(at, value)?));
                 bytes += at.len() + value.len();
-                rest = (rows.len() >= STEP_ROWS || bytes >= STEP_BYTES).then(|| behind(at));
+                rest = (rows.len() >= self.thresholds.step_rows || bytes >= STEP_BYTES).then(|| behind(at));
                 Ok(rest.is_none())
             })?;
             next = rest.unwrap_or(until);
@@ -265,7 +282,7 @@ impl Skipping {
                     self.sieve.prepare(overlay, &self.prefix, &path, &row)?;
                     if self.sieve.is_garbage(&path, &row) {
                         self.passed_bytes += at.len() + size;
-                        count += 1;
+                        count += self.thresholds.row_weight;
                         continue;
                     }
                 }
@@ -300,17 +317,17 @@ impl Replica {
         rows: impl ExactSizeIterator<Item = (&'a Path, &'a Row)>,
         wall_ms: u64,
     ) -> bool {
-        if rows.len() < CLUTTERED_ROWS {
+        if rows.len() < self.thresholds.cluttered_rows {
             return false;
         }
-        let (mut sieve, mut count) = (self.sieve(Omit::Expired, wall_ms.saturating_sub(GRACE_MS)), 0);
+        let (mut sieve, mut count) = (self.sieve(Omit::Expired, wall_ms.saturating_sub(self.thresholds.grace_ms)), 0);
         for (path, row) in rows {
             if let Some(cutoff_ms) = passed(row, sieve.horizon_ms) {
                 sieve.cutoffs.extend(path.generation().map(|generation| (generation, Some(cutoff_ms))));
             }
             count += usize::from(sieve.is_garbage(path, row));
         }
-        count >= CLUTTERED_ROWS
+        count >= self.thresholds.cluttered_rows
     }
 
     /// Starts a read that skips garbage, if the key with this row-key prefix is cluttered. Without `wall_ms`, the time of the
@@ -328,8 +345,8 @@ impl Replica {
             let expiries = component_start(&prefix, Component::Deadline as u8);
             overlay.written_keys(Space::Rows, &expiries).for_each(|at| known.follow_expiry(overlay, at));
         }
-        known.horizon_ms = known.horizon_ms.max(wall_ms.unwrap_or(0).saturating_sub(GRACE_MS));
+        known.horizon_ms = known.horizon_ms.max(wall_ms.unwrap_or(0).saturating_sub(self.thresholds.grace_ms));
         let sieve = self.sieve(omit, known.horizon_ms);
-        Skips(Some(Box::new(Skipping { prefix, known, sieve, passed_bytes: 0 })))
+        Skips(Some(Box::new(Skipping { prefix, known, sieve, thresholds: self.thresholds, passed_bytes: 0 })))
     }
 }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use super::garbage::Thresholds;
 use super::keys::component_start;
 use super::{Overlay, Replica, decode_row, get_row, try_scan};
 use crate::data::object::Object;
@@ -13,8 +14,8 @@ use crate::data::provenance::Written;
 use crate::data::row::{Generation, Row};
 use crate::storage::{Space, StoreError};
 
-/// The rules of a key are read whole if they are at most this many.
-const WHOLE_MAX: usize = 64;
+/// A rulebook tries a scan only after this many lookups.
+const LOOKUPS_MIN: usize = 64;
 /// One lookup costs about as much as this many steps of a scan.
 const STEPS_PER_LOOKUP: usize = 4;
 
@@ -53,8 +54,9 @@ impl Rulebook {
         Self { known, asked: Some(BTreeSet::new()), scanned: None }
     }
 
-    pub fn load(overlay: &Overlay, prefix: &[u8]) -> Result<Self, StoreError> {
-        Ok(few_rules(overlay, prefix, WHOLE_MAX)?.map_or_else(|| Self::partial(Object::default()), Self::whole))
+    pub fn load(overlay: &Overlay, prefix: &[u8], thresholds: Thresholds) -> Result<Self, StoreError> {
+        Ok(few_rules(overlay, prefix, thresholds.whole_rules)?
+            .map_or_else(|| Self::partial(Object::default()), Self::whole))
     }
 
     pub fn is_whole(&self) -> bool {
@@ -67,7 +69,7 @@ impl Rulebook {
         if self.known.rows.contains_key(&path) || !asked.insert(path.clone()) {
             return Ok(false);
         }
-        if self.scanned.is_none() && asked.len() >= WHOLE_MAX && asked.len().is_power_of_two() {
+        if self.scanned.is_none() && asked.len() >= LOOKUPS_MIN && asked.len().is_power_of_two() {
             self.scanned = few_rules(overlay, prefix, STEPS_PER_LOOKUP * asked.len())?;
         }
         let row = match &mut self.scanned {
@@ -162,8 +164,12 @@ impl Rules {
 impl Replica {
     pub(super) fn rules(&self, overlay: &Overlay, prefix: &[u8]) -> Result<Rules, StoreError> {
         let has_changed = overlay.touches(Space::Rows, &lookup_key(prefix, &Path::new(Component::Deadline, "")));
-        let former = has_changed.then(|| Rulebook::load(&Overlay::new(overlay.store()), prefix)).transpose()?;
+        let former =
+            has_changed.then(|| Rulebook::load(&Overlay::new(overlay.store()), prefix, self.thresholds)).transpose()?;
         let may_have = self.known_mask(overlay, prefix).is_none_or(|mask| mask.has_any(&[Component::Deadline]));
-        Ok(Rules { current: if may_have { Rulebook::load(overlay, prefix)? } else { Rulebook::default() }, former })
+        Ok(Rules {
+            current: if may_have { Rulebook::load(overlay, prefix, self.thresholds)? } else { Rulebook::default() },
+            former,
+        })
     }
 }

@@ -36,6 +36,11 @@ impl Shard {
         self.replica.shortcuts = shortcuts;
     }
 
+    /// Makes this shard skip the garbage of even the smallest keys.
+    pub(crate) fn skip_garbage_eagerly(&mut self) {
+        self.replica.thresholds = crate::node::replica::garbage::Thresholds::EAGER;
+    }
+
     /// Makes this shard forget the operation IDs in its memory after `keep_us`, so that short outages outlast them.
     pub(crate) fn limit_recent_operations(&mut self, keep_us: u64) {
         self.replica.recent.shorten(keep_us);

@@ -91,6 +91,9 @@ impl World {
                 .expect("a node starts on a disk that works");
             shard.limit_log(log_bytes_max);
             shard.pace_replays(pace);
+            if self.shortcut_seed < u64::MAX / 3 {
+                shard.skip_garbage_eagerly();
+            }
             shard.set_shortcuts(Shortcuts::declining(self.shortcut_seed, incarnation.0 ^ (u64::from(lane) << 32)));
             if let Some(first) = node.lanes.first() {
                 shard.share_flush_barrier(first.core.shard.flush_barrier().clone());

@@ -36,7 +36,7 @@ impl Replica {
         if !self.mask(overlay, key)?.has_any(&[Component::Deadline]) {
             return Ok(Object::default());
         }
-        let mut rules = Rulebook::load(overlay, prefix)?;
+        let mut rules = Rulebook::load(overlay, prefix, self.thresholds)?;
         let chained = head.chains().iter().flat_map(|chain| chain.generations.iter());
         rules.cover_generations(overlay, prefix, chained.chain(head.generations()))?;
         rules.known.end_by(as_of);
