@@ -24,7 +24,7 @@ const PASSED_BYTES_MAX: usize = 1 << 20;
 const STEP_BYTES: usize = 64 << 10;
 /// The memory limit of one shard's [`Clutter`], and the allowance for each key besides its name and its ranges.
 const BYTES_MAX: usize = 16 << 20;
-const KEY_BYTES: usize = 160;
+const KEY_BYTES: usize = 224;
 
 /// The sizes from which skipping pays. No reply may depend on them.
 #[derive(Clone, Copy)]
@@ -76,6 +76,8 @@ fn passed(row: &Row, horizon_ms: u64) -> Option<u64> {
 /// Decides which rows of one key are garbage.
 struct Sieve {
     omit: Omit,
+    /// True for a serial command, which also makes the expiries of plain writes final.
+    is_serial: bool,
     horizon_ms: u64,
     op_id_window_ms: u64,
     /// The result of [`passed`] for the generations that are known so far.
@@ -87,8 +89,10 @@ impl Sieve {
         let is_too_old = || path.op_id().is_some_and(|id| id.wall_ms() + self.op_id_window_ms < self.horizon_ms);
         match row {
             // Without its expiry row, a generation that can restart would look usable.
-            Row::Deadline(_) => {
-                passed(row, self.horizon_ms).is_some() && !path.generation().is_some_and(Generation::can_restart)
+            Row::Deadline(expiry) => {
+                let is_needed =
+                    |generation: Generation| generation.can_restart() || self.is_serial && !expiry.is_sealed();
+                passed(row, self.horizon_ms).is_some() && !path.generation().is_some_and(is_needed)
             }
             Row::Counter { tally, floor } if !tally_is_live(tally, floor) => true,
             // The fate of a linked retry depends on its tally.
@@ -122,15 +126,15 @@ impl Sieve {
 /// The known garbage of one key.
 #[derive(Default)]
 struct KeyGarbage {
-    /// One set of ranges for each variant of [`Omit`].
-    gaps: [Gaps; 2],
+    /// For each variant of [`Omit`], the ranges of plain requests and those of serial commands.
+    gaps: [[Gaps; 2]; 2],
     /// Every expiry on which a range depends had passed at this time.
     horizon_ms: u64,
 }
 
 impl KeyGarbage {
     fn bytes(&self, prefix: &[u8]) -> usize {
-        KEY_BYTES + prefix.len() + self.gaps[0].bytes + self.gaps[1].bytes
+        KEY_BYTES + prefix.len() + self.gaps.iter().flatten().map(|gaps| gaps.bytes).sum::<usize>()
     }
 
     /// Forgets the expired entries if the batch changes an expiry that has passed. `at` is the key of a written expiry row.
@@ -142,7 +146,7 @@ impl KeyGarbage {
             _ => true,
         };
         if may_revive {
-            self.gaps[Omit::Expired as usize] = Gaps::default();
+            self.gaps[Omit::Expired as usize] = Default::default();
         }
     }
 }
@@ -200,7 +204,7 @@ impl Clutter {
                 // Garbage collection has reached the key.
                 None if component == Component::Deadline || component.counts() => continue,
                 None => {}
-                Some(_) => known.gaps.iter_mut().for_each(|gaps| gaps.split(at)),
+                Some(_) => known.gaps.iter_mut().flatten().for_each(|gaps| gaps.split(at)),
             }
             if component == Component::Deadline && planted != InjectedBug::RevivedEntriesSkipped {
                 known.follow_expiry(overlay, at);
@@ -251,7 +255,7 @@ impl Skips {
 
 impl Skipping {
     fn gaps(&mut self) -> &mut Gaps {
-        &mut self.known.gaps[self.sieve.omit as usize]
+        &mut self.known.gaps[self.sieve.omit as usize][usize::from(self.sieve.is_serial)]
     }
 
     fn scan(
@@ -308,7 +312,8 @@ impl Replica {
     }
 
     fn sieve(&self, omit: Omit, horizon_ms: u64) -> Sieve {
-        Sieve { omit, horizon_ms, op_id_window_ms: self.op_id_window_ms, cutoffs: BTreeMap::new() }
+        let is_serial = self.incarnation == Incarnation::SERIAL;
+        Sieve { omit, is_serial, horizon_ms, op_id_window_ms: self.op_id_window_ms, cutoffs: BTreeMap::new() }
     }
 
     /// Returns true if enough of `rows`, which are sorted by path, are garbage to call their key cluttered.

@@ -129,3 +129,13 @@ fn a_skipped_increment_returns_if_the_absent_owner_has_extended_it_unless_it_was
         assert_eq!(cluster.call(0, request, Terms::default()).0.result, Ok(value), "{planted:?} {deletes}");
     }
 }
+
+#[test]
+fn a_serial_read_makes_the_expiries_final_that_plain_reads_skip() {
+    let mut cluster = Cluster::new();
+    assert_eq!(cluster.serially(0, Op::Get), Ok(Reply::Value(None)));
+    cluster.isolate(Some(2));
+    (0..150).for_each(|_| assert_eq!(window(&mut cluster, &(increment(), Op::Get), Mode::Plain).0, text("1")));
+    let (_, proof) = cluster.run_with(0, "k", Op::Get, serial());
+    assert!(proof.position > Some(100), "each final expiry takes a position: {proof:?}");
+}
