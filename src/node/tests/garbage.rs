@@ -5,6 +5,8 @@ use super::*;
 use crate::data::decimal::Decimal;
 use crate::data::op::DeadlineCondition;
 use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
+use crate::node::replica::garbage::Omit;
+use crate::wire::message::Scope;
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Mode {
@@ -138,4 +140,27 @@ fn a_serial_read_makes_the_expiries_final_that_plain_reads_skip() {
     (0..150).for_each(|_| assert_eq!(window(&mut cluster, &(increment(), Op::Get), Mode::Plain).0, text("1")));
     let (_, proof) = cluster.run_with(0, "k", Op::Get, serial());
     assert!(proof.position > Some(100), "each final expiry takes a position: {proof:?}");
+}
+
+#[test]
+fn a_removal_that_finds_its_work_done_replicates_the_skipped_reset() {
+    let removal = || Op::HashRemove { fields: vec!["late".into()] };
+    for again in [removal(), Op::Delete] {
+        let mut cluster = Cluster { repairs: false, ..Cluster::new() };
+        cluster.nodes[0].1.skip_garbage_eagerly();
+        cluster.isolate(Some(1));
+        cluster.run(0, "k", count_in("late".into()));
+        cluster.isolate(Some(0));
+        cluster.run(0, "k", removal());
+        cluster.isolate(Some(2));
+        // The first removal has reached only node 0, and this read finds the key cluttered.
+        let (key, wall_ms) = (Key::new("k"), cluster.now.wall_ms);
+        cluster.with_replica(0, |replica, overlay| {
+            replica.read_live(overlay, &key, &Scope::Everything, (Omit::Removed, wall_ms)).unwrap();
+            assert!(replica.is_cluttered(&key));
+        });
+        cluster.run(0, "k", again.clone());
+        cluster.isolate(Some(0));
+        assert_eq!(cluster.run(1, "k", Op::HashAll), Reply::Pairs(Vec::new()), "{again:?}");
+    }
 }

@@ -7,12 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::phase::ReadPhase;
 use crate::data::collect::CollectTree;
+use crate::data::context::Interval;
+use crate::data::object::Object;
 use crate::data::path::{Component, Path, key_prefix, lookup_key};
 use crate::data::provenance::OperationTag;
 use crate::data::row::Row;
 use crate::node::coordinator::RequestContext;
 use crate::node::coordinator::request::InFlightRequest;
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::Replica;
 use crate::node::replica::garbage::{Abridgement, Omit, may_be_omitted};
 use crate::node::types::generation::named_by;
 use crate::node::types::needs::Handling;
@@ -20,6 +23,9 @@ use crate::storage::StoreError;
 use crate::wire::carriers::scope::Window;
 use crate::wire::carriers::stretch::Stretch;
 use crate::wire::message::Scope;
+
+/// A write reads all rows if the other owners lack more dots than this.
+const UNSHARED_MAX: u64 = 1_024;
 
 /// Returns what the request's reads may leave out.
 #[inline]
@@ -63,6 +69,17 @@ fn add_stored(
     Ok(())
 }
 
+/// Returns true for a `DEL` that has found no live entry in abridged local rows alone. It must repeat the resets that other
+/// owners lack, and only their replies show which those are.
+pub(super) fn needs_replies(cx: &RequestContext, running: &InFlightRequest, reads: &ReadPhase) -> bool {
+    reads.local.as_ref().is_some_and(|local| {
+        local.is_abridged
+            && running.confirmed.is_some()
+            && running.needs.handling == Handling::DeletesAll
+            && !Object { rows: local.held.rows.clone() }.is_visible(cx.now.wall_ms)
+    })
+}
+
 /// Makes the replies to an abridged read leave out the same rows. Returns false if the request must read all rows instead.
 pub(super) fn reconcile(
     cx: &mut RequestContext,
@@ -79,7 +96,18 @@ pub(super) fn reconcile(
     let has_all = !state.unsure
         && replies.values().all(|reply| state.seen.covers(&reply.context))
         && listed().flat_map(|(_, row)| row.dots()).chain(hinted).all(|dot| state.seen.contains(dot));
-    if !has_all && cx.options.planted != InjectedBug::AbridgedRowsMerged {
+    // A write that finds its work done replicates the rows that it has read, so it needs the garbage that another owner lacks.
+    let (mut lacking, mut unshared): (Vec<Interval>, Vec<Path>) = (Vec::new(), Vec::new());
+    if !running.needs.is_read() {
+        replies.values().for_each(|reply| lacking.extend(reply.context.missing(&state.seen)));
+    }
+    let is_usable = has_all
+        && lacking.iter().map(|dots| dots.count()).sum::<u64>() <= UNSHARED_MAX
+        && Replica::visit_log(cx.overlay, running.partition, &lacking, |entry, _| {
+            unshared.extend(entry.paths.iter().filter(|path| entry.key == *key && scope.covers(path)).cloned());
+            true
+        })?;
+    if !is_usable && cx.options.planted != InjectedBug::AbridgedRowsMerged {
         cx.stats.add("reads_abridged_repeated_total", 1);
         return Ok(false);
     }
@@ -90,7 +118,7 @@ pub(super) fn reconcile(
     let is_indexed = Window::of(scope).is_some() || Stretch::of(scope).is_some();
     let is_supplied =
         |path: &Path| if is_indexed { path.component == Component::Deadline } else { may_be_omitted(path.component) };
-    let listed = replies.values().flat_map(|reply| reply.rows.keys()).filter(|path| is_supplied(path));
+    let listed = replies.values().flat_map(|reply| reply.rows.keys()).chain(&unshared).filter(|path| is_supplied(path));
     let rows = &mut local.held.rows;
     let count = rows.len();
     add_stored(cx, running, rows, listed.cloned().collect_tree())?;

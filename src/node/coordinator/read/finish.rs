@@ -49,6 +49,9 @@ impl Coordinator {
             self.await_key(cx, running, Some(reads));
             return Ok(());
         }
+        if abridged::needs_replies(cx, &running, &reads) {
+            return self.restart(cx, running, Restart::Unconfirmed);
+        }
         if !abridged::reconcile(cx, &running, &mut reads)? {
             return self.restart(cx, running, Restart::DigestsInsufficient);
         }
@@ -141,6 +144,15 @@ impl Coordinator {
                     if !known.meets_level(cx, &running) {
                         return self.finish(cx, running, Err(effect_lost()));
                     }
+                }
+                // The effect of the first attempt may be among the garbage, and an owner that was not read may lack it.
+                if !running.skips_digests
+                    && cx.replica.is_cluttered(&running.request.key)
+                    && known.is_only_in_rows(op_id, &object, hinted.as_ref())
+                {
+                    let reason =
+                        if running.confirmed.is_some() { Restart::Unconfirmed } else { Restart::DigestsInsufficient };
+                    return self.restart(cx, running, reason);
                 }
                 let surplus = if is_told { MissedRemovals::default() } else { MissedRemovals::new(&held, &object) };
                 return self.answer_duplicate(cx, running, object, owner, known.entries, hinted, surplus);

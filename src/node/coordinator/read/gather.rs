@@ -694,7 +694,8 @@ fn read_locally(
     let plain = if is_get && !alone { cx.replica.plain_text(cx.overlay, key).cloned() } else { None };
     cx.replica.objects.hits += u64::from(plain.is_some());
     let (omit, wall_ms) = abridged::abridgement(cx, running);
-    let may_abridge = alone || matches!(reads.reread, Reread::NotSent) && cx.view.version() >= PROVENANCE_VERSION;
+    let may_abridge = alone && !running.skips_digests
+        || matches!(reads.reread, Reread::NotSent) && cx.view.version() >= PROVENANCE_VERSION;
     let is_abridged = may_abridge && plain.is_none() && cx.replica.is_cluttered(key);
     let rows = if plain.is_some() {
         Vec::new()
