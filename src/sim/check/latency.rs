@@ -125,6 +125,7 @@ impl Sample {
     fn failure(&self, world: &World, outage: &Outage, extra_us: u64) -> Option<String> {
         let reply = self.result.as_ref().err()?;
         let is_unanswered = outage.removes_node()
+            && world.placement().owners(world.partition_of(&self.key)).next() == Some(world.nodes[outage.node].id)
             && self.ended_us >= outage.from_us
             && self.begun_us < outage.from_us + NOTICED_US + DISCOVERY_US + extra_us;
         let is_exempt = match self.class {
@@ -201,9 +202,16 @@ mod tests {
 
     /// Returns the violation of a command while n0 has a fault from 5 s on.
     fn finding(kind: Kind, sample: &Sample) -> Option<String> {
-        let faults = vec![Fault { at_us: 5_000_000, kind, node: 0, other: 1, for_us: 4_000_000, draw: 0 }];
+        finding_in(world_with(kind, 0), sample)
+    }
+
+    fn world_with(kind: Kind, node: usize) -> World {
+        let faults = vec![Fault { at_us: 5_000_000, kind, node, other: 1, for_us: 4_000_000, draw: 0 }];
         let plan = Plan { faults, weather: NetworkConditions::FAIR, ..Plan::draw(&Random::new(0), 0, Aim::Tail) };
-        let mut world = World::new(0, plan, Trace::new(false, false), InjectedBug::None);
+        World::new(0, plan, Trace::new(false, false), InjectedBug::None)
+    }
+
+    fn finding_in(mut world: World, sample: &Sample) -> Option<String> {
         check(&mut world, sample);
         world.violation.take().map(|violation| violation.message)
     }
@@ -230,7 +238,13 @@ mod tests {
 
     #[test]
     fn an_error_is_excused_only_for_an_early_pop_or_unit_whose_owner_is_gone() {
-        let failed = |class, begun_ms| Sample { result: Err("TIMEOUT".into()), ..sample(class, 1, begun_ms, 10) };
+        let world = world_with(Kind::Pause, 0);
+        let owners = world.placement().owners(world.partition_of(&Key::new("k")));
+        let owners: Vec<usize> = owners.filter_map(|owner| world.number_of(owner)).collect();
+        let failed =
+            |class, begun_ms| Sample { result: Err("TIMEOUT".into()), ..sample(class, owners[1], begun_ms, 10) };
+        assert!(finding_in(world_with(Kind::Pause, owners[2]), &failed(Class::Pop, 5_000)).is_some());
+        let finding = |kind, sample: &Sample| finding_in(world_with(kind, owners[0]), sample);
         assert_eq!(finding(Kind::Pause, &failed(Class::Pop, 5_000)), None);
         assert!(finding(Kind::Pause, &failed(Class::Pop, 6_000)).is_some());
         assert!(finding(Kind::Cut, &failed(Class::Pop, 5_000)).is_some());

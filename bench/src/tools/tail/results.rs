@@ -12,6 +12,8 @@ use crate::median;
 pub(super) const NOT_LISTENING: &str = "cannot connect";
 /// A node waits at least this long for a peer, so a faster request has not discovered the fault again.
 const SETTLED_MAX_MS: f64 = 100.0;
+/// After this time, a node sends no further command to a failed owner.
+const DISCOVERY_S: f64 = 0.15;
 /// A median counts as healthy up to twice the median before the fault, plus this margin.
 const MEDIAN_MARGIN_MS: f64 = 5.0;
 
@@ -59,7 +61,7 @@ impl Row {
             row.add_return(active_s.end, &samples);
         } else {
             row.add_latencies(fault, active_s, &samples);
-            row.add_errors(active_s.start, &samples);
+            row.add_errors(fault, active_s.start, &samples);
         }
         match (row.slowest_ms, row.bound_ms) {
             (None, _) => row.misses.push("no request succeeded".to_owned()),
@@ -109,13 +111,13 @@ impl Row {
         }
     }
 
-    fn add_errors(&mut self, started_s: f64, samples: &[&Sample]) {
-        let discovered_s = started_s + self.bound_ms.unwrap_or(0.0) / 1e3;
+    fn add_errors(&mut self, fault: Fault, started_s: f64, samples: &[&Sample]) {
+        let (discovered_s, removes_node) = (started_s + DISCOVERY_S, !matches!(fault, Fault::Link | Fault::Slow));
         let mut first = None;
         for one in samples.iter().filter(|one| one.ended_s >= started_s) {
             let Some(why) = &one.error else { continue };
             self.errors += 1;
-            let is_excused = one.command.may_fail_in_flight() && one.sent_s < discovered_s;
+            let is_excused = removes_node && one.command.may_fail_in_flight() && one.sent_s < discovered_s;
             if !is_excused && first.is_none() {
                 first = Some(format!("a request at {:.2} s failed: {why}", one.due_s));
             }
@@ -147,6 +149,8 @@ mod tests {
             (Command::Delete, Fault::Link, (2.0, 120.0, ""), false),
             (Command::Pop, Fault::Kill, (0.0, 1.0, "TIMEOUT"), true),
             (Command::Pop, Fault::Kill, (2.0, 1.0, "TIMEOUT"), false),
+            (Command::Pop, Fault::Freeze, (0.4, 1.0, "TIMEOUT"), false),
+            (Command::Pop, Fault::Link, (0.0, 1.0, "TIMEOUT"), false),
             (Command::Serial, Fault::Kill, (0.0, 1.0, "TIMEOUT"), false),
             (Command::Set, Fault::Slow, (2.0, 800.0, ""), true),
             (Command::Set, Fault::Slow, (4.0, 30.0, ""), false),
