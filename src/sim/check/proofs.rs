@@ -143,8 +143,7 @@ impl Sent<'_> {
 
     /// A write that its client never repeats stores no reply, so its node's resend may find none at the next leader.
     fn may_be_resent(&self, world: &World) -> bool {
-        let applies =
-            self.call.sole && !self.call.request.remember && !world.is_healthy_between(self.admitted_us, world.now_us);
+        let applies = self.call.sole && !world.is_healthy_between(self.admitted_us, world.now_us);
         world.exempts(Exemption::FirstReplyMissing, self.call, applies)
     }
 
