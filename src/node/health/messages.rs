@@ -17,6 +17,8 @@ pub(super) enum Timing {
     Prompt(Ticket),
     /// The answer may wait for other nodes, a lock or an fsync.
     Untimed,
+    /// The reply to a forwarded request, which may have arrived long ago or through a relay.
+    Indirect,
 }
 
 /// Returns `None` unless the message expects an answer on behalf of a request.
@@ -55,14 +57,16 @@ pub(super) fn as_answer(message: &Message) -> Option<Timing> {
         (_, Some(LevelBody::RoundReply { reply, .. })) if reply.lanes > 0 => Some(Timing::Prompt(reply.round)),
         (Some(Body::ScanReply { page: Ok(_), .. }), _)
         | (_, Some(LevelBody::Forwarding(Forwarding { leg: Leg::Direct, body: ForwardingBody::Clock { .. } })))
-        | (_, Some(LevelBody::Zone { body: ZoneBody::Reply { .. }, .. }))
-        | (_, Some(LevelBody::EarlyReply(_) | LevelBody::RecentReply(RecentReply::Found { .. })))
+        | (_, Some(LevelBody::RecentReply(RecentReply::Found { .. })))
         | (_, Some(LevelBody::Serial(SerialBody::Reply { .. } | SerialBody::Report { .. })))
         | (_, Some(LevelBody::Serial(SerialBody::Pong | SerialBody::NoRoom))) => Some(Timing::Untimed),
+        (_, Some(LevelBody::EarlyReply(_) | LevelBody::Zone { body: ZoneBody::Reply { .. }, .. })) => {
+            Some(Timing::Indirect)
+        }
         _ => match &message.response()?.result {
-            Err(error) if *error == RequestError::lease_ended() => Some(Timing::Untimed),
+            Err(error) if *error == RequestError::lease_ended() => Some(Timing::Indirect),
             Err(RequestError::Overloaded(_) | RequestError::StoreFailed { .. }) => None,
-            _ => Some(Timing::Untimed),
+            _ => Some(Timing::Indirect),
         },
     }
 }

@@ -231,14 +231,21 @@ impl Health {
         peer.start_clock(since_us, self.now_us, self.farthest_us);
     }
 
-    /// Records a message from a peer, whether or not a request still awaits it.
-    pub fn receive(&mut self, from: NodeId, message: &Message, now_us: u64) {
-        let Some(timing) = messages::as_answer(message) else { return };
+    /// Records a message from a peer, whether or not a request still awaits it. Returns true if the message makes the peer
+    /// responsive again.
+    pub fn receive(&mut self, from: NodeId, message: &Message, now_us: u64) -> bool {
+        let Some(timing) = messages::as_answer(message) else { return false };
         let peer = self.peers.entry(from).or_default();
-        if let Timing::Prompt(ticket) = timing {
-            peer.latency.measure(ticket, now_us);
+        let was_unresponsive = peer.wait.is_some_and(|wait| wait.is_unresponsive);
+        let is_probed = peer.wait.is_some_and(|wait| wait.probed_us.is_some());
+        match timing {
+            Timing::Prompt(ticket) => peer.latency.measure(ticket, now_us),
+            // A peer that receives nothing on this link still sends such replies.
+            Timing::Indirect if was_unresponsive || is_probed => return false,
+            Timing::Indirect | Timing::Untimed => {}
         }
         self.answered(from, now_us);
+        was_unresponsive
     }
 
     /// Records an answer, which shows that the link works in both directions.

@@ -192,6 +192,10 @@ impl Leader {
         if let Stage::Electing(poll) | Stage::Deciding(poll) = &self.stage { Some(poll) } else { None }
     }
 
+    pub fn poll_mut(&mut self) -> Option<&mut Poll> {
+        if let Stage::Electing(poll) | Stage::Deciding(poll) = &mut self.stage { Some(poll) } else { None }
+    }
+
     pub fn is_stuck(&self, cx: &SerialContext) -> bool {
         self.poll().is_some_and(|poll| poll.age_us(cx) >= STUCK_US)
     }

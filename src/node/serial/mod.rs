@@ -159,6 +159,18 @@ impl Serial {
 
     pub fn handle_peer_up(&mut self) {
         self.hurry_inquiries();
+        self.repeat_questions();
+    }
+
+    /// Repeats the questions of the open rounds at once, because a voter that has missed them is back.
+    pub fn repeat_questions(&mut self) {
+        for (_, partition) in &self.wakes {
+            let leader = self.registers.get_mut(partition).and_then(|register| register.leader.as_mut());
+            if let Some(poll) = leader.and_then(|leader| leader.poll_mut()) {
+                poll.hurry();
+                self.ready.push(*partition);
+            }
+        }
     }
 
     /// Ends the wait of these client requests, because their clients have disconnected.

@@ -72,6 +72,11 @@ impl Poll {
         }
     }
 
+    /// Makes the next repetition due.
+    pub fn hurry(&mut self) {
+        self.repeat_at_us = 0;
+    }
+
     fn adds_data(&self) -> bool {
         let adds = |delta: &Delta| !delta.only_removes() && delta.key.namespace != REPLIES;
         self.proposal().is_some_and(|proposal| proposal.deltas.iter().any(adds))

@@ -240,8 +240,10 @@ impl Shard {
             refuse(event, self.view.name_of(self.options.me), Refusal::StoreFailed { cause: FENCED_OUT.into() }, out);
             return Ok(());
         }
-        if let Event::Peer(Received { from, message, .. }) = &event {
-            self.coordinator.peers.receive(*from, message, now.mono_us);
+        if let Event::Peer(Received { from, message, .. }) = &event
+            && self.coordinator.peers.receive(*from, message, now.mono_us)
+        {
+            self.serial.repeat_questions();
         }
         match event {
             Event::Request(call) if self.background.flushes.is_idle() => self.handle_request(now, call, overlay, out),

@@ -98,6 +98,21 @@ fn a_write_beyond_the_quorum_finds_a_cut_and_only_an_answer_ends_it() {
 }
 
 #[test]
+fn the_late_reply_of_a_leader_that_receives_nothing_does_not_end_its_silence() {
+    let mut cluster = Cluster::of(&["a", "b", "c", "d"], 1);
+    cluster.serially(0, put("v")).unwrap();
+    cluster.cut = [(1, 0), (2, 0)].into();
+    let request = cluster.request("k", put("w"), Consistency::default());
+    cluster.submit(3, request, super::serial::serial());
+    cluster.cut.insert((3, 0));
+    pass(&mut cluster, 200);
+    for _ in 0..300 {
+        pass(&mut cluster, 10);
+        assert!(cluster.nodes[3].1.health_board().is_unresponsive(cluster.nodes[0].0));
+    }
+}
+
+#[test]
 fn a_silence_does_not_lapse() {
     for planted in [InjectedBug::None, InjectedBug::SilenceLapses] {
         let mut cluster = Cluster { cut: [(0, 2)].into(), ..Cluster::new().with_bug_everywhere(planted) };

@@ -83,6 +83,18 @@ fn a_carried_reply_that_has_missed_a_plain_write_is_not_repeated() {
 }
 
 #[test]
+fn a_leader_repeats_its_question_as_soon_as_a_voter_returns() {
+    let mut cluster = led_by_first_owner(InjectedBug::None);
+    cluster.isolated = Some(0);
+    let ticket = start(&mut cluster, 0, increment());
+    (0..270).for_each(|_| cluster.tick(1));
+    cluster.isolated = None;
+    let healed_ms = cluster.now.wall_ms;
+    assert_eq!(cluster.answer(ticket).0.result, Ok(Reply::Integer(2)));
+    assert!(cluster.now.wall_ms - healed_ms <= 75);
+}
+
+#[test]
 fn a_healthy_cluster_resends_nothing_and_stores_no_reply() {
     let mut cluster = led_by_first_owner(InjectedBug::None);
     for number in 2..20 {
