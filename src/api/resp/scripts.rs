@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::api::backend::Backend;
 use crate::api::resp::execute::send_action;
@@ -25,6 +25,8 @@ use crate::host::runtime;
 use crate::node::script_cache::ScriptCache;
 use crate::wire::unit::{Action, ScriptId};
 
+/// The longest wait of a script's reply for a directory with an unresponsive owner.
+const DIRECTORY_WAIT: Duration = Duration::from_millis(25);
 /// The maximum number of scripts that run on one node at once. Each has a thread.
 const RUNNING_MAX: usize = 64;
 /// A script that has not fitted into a lane runs on a thread for this long, because its next attempts would be wasted too.
@@ -171,6 +173,26 @@ impl Scripts {
                 format!("ERR the script was stopped after {ms} ms (setting resp.script_timeout)").into()
             }
         }
+    }
+}
+
+/// Copies a script that has run to the directory. The script's reply does not wait for a takeover there.
+pub(super) async fn share_script<B: Backend>(id: ScriptId, source: Bytes, backend: &B, terms: RequestOptions) {
+    let action = Action::StoreScript { id, source };
+    let may_stall = backend.member().is_some_and(|node| {
+        let view = node.view();
+        let mut owners = view.owners(view.partition_of(&Key::new(DIRECTORY_KEY).bytes));
+        owners.any(|owner| view.is_up(owner) && node.health().is_unresponsive(owner))
+    });
+    if may_stall {
+        let (backend, (done, stored)) = (backend.clone(), oneshot::channel());
+        runtime::spawn(async move {
+            ask_directory(action, &backend, terms).await;
+            let _ = done.send(());
+        });
+        let _ = runtime::timeout(DIRECTORY_WAIT, stored).await;
+    } else {
+        ask_directory(action, backend, terms).await;
     }
 }
 

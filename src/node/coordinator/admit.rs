@@ -30,6 +30,9 @@ use crate::wire::unit::Action;
 /// retry interval. Half of the request's timeout is used if that is less. An exclusive lease replaces this limit.
 const FRESH_MAX_MS: u64 = 200;
 
+/// The end of the error text of a shard at its limit of requests. Nodes match on it: never change it.
+const IN_FLIGHT: &str = "requests are in flight";
+
 /// What arrives with a request.
 pub(crate) enum Attachment {
     None,
@@ -243,7 +246,7 @@ impl Coordinator {
         request.consistency.check(cx.view.layout.replicas).map_err(RequestError::BadConsistency)?;
         check_op_id(options, request, cx.now.wall_ms)?;
         if self.under_way() >= options.requests_max {
-            return Err(RequestError::Overloaded(format!("{} requests are in flight", self.under_way())));
+            return Err(RequestError::Overloaded(format!("{} {IN_FLIGHT}", self.under_way())));
         }
         Ok(())
     }
@@ -265,6 +268,11 @@ impl Coordinator {
         cx.stats.add("expired_requests_total", 1);
         self.finish(cx, running, Err(error))
     }
+}
+
+/// Returns true for the refusal of a shard that is at its limit of requests, and so still coordinates others.
+pub(super) fn is_at_limit(error: &RequestError) -> bool {
+    matches!(error, RequestError::Overloaded(cause) if cause.ends_with(IN_FLIGHT))
 }
 
 /// Rejects an operation ID that is outside the deduplication window, because no replica remembers its outcome.

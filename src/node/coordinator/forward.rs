@@ -1,6 +1,6 @@
 //! Forwards a request to an owner of its key, and to the next owner if that one does not reply.
 
-use super::admit::check_op_id;
+use super::admit::{check_op_id, is_at_limit};
 use super::confirm::bounds::holders;
 use super::errors::{in_doubt, removals_lost};
 use super::forwarding::has_leases;
@@ -259,6 +259,8 @@ impl Coordinator {
                 | RequestError::Unavailable { .. }
                 | RequestError::Overloaded(_))
         );
+        // The next owner would be a second coordinator beside a busy first owner.
+        let again = again && !(running.attempt.is_bound() && response.result.as_ref().is_err_and(is_at_limit));
         // If the operation ID is valid by this node's clock, the owner's clock is ahead, and another owner may accept
         // it.
         let again = again

@@ -143,6 +143,22 @@ impl Coordinator {
         self.report_to_successors(cx);
     }
 
+    /// Repeats the reports for `node` on a new link. After a restart, its peers await a report, but this process has yielded
+    /// since before it had a link.
+    pub(crate) fn repeat_reports(&mut self, cx: &mut RequestContext, node: NodeId) {
+        let (view, me) = (cx.view, cx.options.me);
+        if !view.yields(me) {
+            return;
+        }
+        for partition in cx.replica.share.partitions(view.layout.partitions) {
+            if view.coordinators(partition).skip_while(|owner| *owner != node).any(|owner| owner == me) {
+                self.successions.awaiting.insert((partition, node));
+            }
+        }
+        self.successions.report_us = cx.now.mono_us;
+        self.report_to_successors(cx);
+    }
+
     /// Reports the keys of the commands that began before the order changed, if that is due.
     pub(super) fn report_to_successors(&mut self, cx: &mut RequestContext) {
         let now_us = cx.now.mono_us;

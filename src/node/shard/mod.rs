@@ -294,6 +294,8 @@ impl Shard {
             }
             Event::News(News::RoundTrip(node, round_trip_us)) => {
                 self.handle_round_trip(node, round_trip_us);
+                let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
+                coordinator.repeat_reports(&mut cx, node);
                 Ok(())
             }
             Event::News(News::PortClosed(node)) => self.handle_closed_port(now, node, overlay, out),

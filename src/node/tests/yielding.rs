@@ -8,6 +8,7 @@ use crate::data::op::{Key, Op, Outcome, Reply, Request, RequestError};
 use crate::data::terms::Terms;
 use crate::node::event::{ClientRequest, Event, News};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::io::ShardOptions;
 use crate::wire::unit::{Action, Claim, Envelope, LockId};
 
 impl Cluster {
@@ -60,6 +61,37 @@ fn a_returning_first_owner_waits_for_the_commands_of_its_predecessor() {
         let replies = [early, late].map(|ticket| cluster.answer(ticket).0.result.unwrap());
         assert_eq!(replies.iter().filter(|reply| **reply == Reply::Integer(1)).count(), winners, "{bug:?}");
     }
+}
+
+#[test]
+fn a_node_that_has_yielded_without_a_link_reports_on_the_new_one() {
+    let mut cluster = Cluster::new();
+    cluster.isolated = Some(0);
+    cluster.announce_yielding(&[0], &[0, 1, 2]);
+    cluster.isolated = None;
+    let (successor, began_ms) = (cluster.nodes[1].0, cluster.now.wall_ms);
+    cluster.deliver(0, Event::News(News::RoundTrip(successor, 100)));
+    cluster.run(1, "k", claim());
+    assert!(cluster.now.wall_ms - began_ms < 50);
+}
+
+#[test]
+fn a_first_owner_at_its_limit_stays_the_only_coordinator() {
+    let mut cluster = Cluster::new();
+    cluster.nodes[0] = cluster.boot(ShardOptions { requests_max: 0, ..ShardOptions::new(cluster.nodes[0].0) });
+    let (response, _) = cluster.run_with(1, "k", claim(), Terms::default());
+    assert!(matches!(response.result, Err(RequestError::Overloaded(_))), "{response:?}");
+}
+
+#[test]
+fn an_owner_that_has_not_noticed_its_return_grants_no_lock() {
+    let mut cluster = Cluster::new();
+    let view = cluster.view.with_up(cluster.nodes[1].0, false).with_up(cluster.nodes[2].0, false);
+    cluster.deliver(0, Event::News(News::View(Arc::new(view))));
+    let action = Action::Lock { unit: 1, claim: Claim::Running, waited_us: 0, wait_us: 100_000 };
+    let request = Request::new(Key::new("k"), Envelope { action, op: Op::Exists }.into_op());
+    let (response, _) = cluster.call(1, request, Terms::default());
+    assert_eq!(response.receipt.coordinator, Some(cluster.nodes[1].0));
 }
 
 #[test]

@@ -24,7 +24,7 @@ use crate::api::resp::protocol::error::Refusal;
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{self, Answer, Applied, Code, ErrorReply, cluster_failure};
 use crate::api::resp::protocol::parser;
-use crate::api::resp::scripts::{ask_directory, parse_id};
+use crate::api::resp::scripts::{parse_id, share_script};
 use crate::api::resp::session::{Client, Server, Session};
 use crate::api::resp::task::Task;
 use crate::api::resp::{namespace, pubsub};
@@ -34,7 +34,7 @@ use crate::host::runtime;
 use crate::node::injected_bugs::InjectedBug;
 use crate::wire::proxy::ScriptCall;
 use crate::wire::relay::Publication;
-use crate::wire::unit::{Action, ScriptId};
+use crate::wire::unit::ScriptId;
 
 /// The commands without a key that a script may call.
 const KEYLESS: [&str; 6] = ["time", "ping", "echo", "publish", "scan", "keys"];
@@ -236,7 +236,7 @@ impl Runner {
         let reply = if is_in_serial_unit { reply } else { self.commit(reply).await };
         self.locks.take_if(|_| !holds_keys);
         if invocation.is_new && server.scripts.cache().get(&id).is_some() {
-            ask_directory(Action::StoreScript { id, source }, &self.backend, terms).await;
+            share_script(id, source, &self.backend, terms).await;
         }
         reply
     }

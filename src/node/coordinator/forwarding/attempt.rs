@@ -7,6 +7,7 @@ use super::reach::Reach;
 use super::{CHECK_US, Way};
 use crate::data::id::NodeId;
 use crate::data::op::{RequestError, Response};
+use crate::node::coordinator::admit::is_at_limit;
 use crate::node::coordinator::forward::{UNRESPONSIVE_US, reads_one_replica};
 use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
@@ -357,7 +358,11 @@ impl Coordinator {
             Err(
                 error
                 @ (RequestError::Overloaded(_) | RequestError::Stopping { .. } | RequestError::StoreFailed { .. }),
-            ) if attempt.progress == Progress::Copied && !running.needs.is_read() && !is_still_waiting(error) => {
+            ) if attempt.progress == Progress::Copied
+                && !running.needs.is_read()
+                && !is_still_waiting(error)
+                && !is_at_limit(error) =>
+            {
                 (attempt.rule, attempt.until_us) = (Rule::Free, cx.now.mono_us);
                 self.park(ticket, running);
             }

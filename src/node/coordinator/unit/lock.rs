@@ -254,7 +254,8 @@ impl UnitLocks {
         let (key, has_started) = (&running.request.key, std::mem::take(&mut running.unit.has_started));
         if let Some(lock) = self.keys.get_mut(key).filter(|_| has_started) {
             lock.running = lock.running.saturating_sub(1);
-            if !lock.is_reserved() {
+            // A command that has outlived its lease, as in a stall of this node, does not show that its unit is alive.
+            if !lock.is_reserved() && now_us < running.lease.ends_us {
                 lock.active_us = now_us;
             }
             self.schedule(key, Some(now_us));
@@ -362,6 +363,9 @@ impl Coordinator {
     ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
         if running.unit.has_started || running.unit.part != Part::None {
             return Ok(Some(running));
+        }
+        if let Err(error) = self.check_returned(cx, &running) {
+            return self.finish(cx, running, Err(error)).map(|()| None);
         }
         let (key, now_us) = (&running.request.key, cx.now.mono_us);
         let (view, me) = (cx.view, cx.options.me);

@@ -12,7 +12,7 @@ use crate::data::id::NodeId;
 use crate::data::op::{RequestError, Response};
 use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
-use crate::node::coordinator::{Coordinator, RequestContext};
+use crate::node::coordinator::{Coordinator, Origin, RequestContext};
 use crate::storage::StoreError;
 use crate::wire::unit::{Action, LockId};
 
@@ -23,6 +23,15 @@ impl InFlightRequest {
     /// Returns true if the request reads or writes data, and false if it only concerns a key lock or the script cache.
     pub(in crate::node::coordinator) fn is_command(&self) -> bool {
         self.unit.action.as_deref().is_none_or(Action::is_command)
+    }
+
+    /// Returns true if the node that answers this request gets the later requests of its unit.
+    #[inline]
+    fn seeks_grantor(&self) -> bool {
+        matches!(
+            self.unit.action.as_deref(),
+            Some(Action::Begin { .. } | Action::Lock { .. } | Action::Prepare { .. } | Action::Propose { .. })
+        )
     }
 
     /// Returns the lock grant under which the request runs, if it belongs to a transaction or script that has begun.
@@ -38,6 +47,18 @@ impl Coordinator {
         self.units.lacks_room = !has_room;
     }
 
+    /// Refuses a unit whose sender has noticed this node's return before this node has. The unit's commands would find no
+    /// quorum here, and could no longer go to the next owner.
+    #[inline]
+    pub(super) fn check_returned(&self, cx: &RequestContext, running: &InFlightRequest) -> Result<(), RequestError> {
+        match running.origin {
+            Origin::Peer { node, .. } if running.seeks_grantor() && !cx.view.is_up(node) => {
+                self.check_reachable(cx, running)
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the first other owner outside `tried`, if the request asks for a lock that this node must not grant for lack
     /// of room.
     #[inline]
@@ -47,11 +68,7 @@ impl Coordinator {
         running: &InFlightRequest,
         tried: &NodeSet,
     ) -> Option<NodeId> {
-        let action = running.unit.action.as_deref().filter(|_| self.units.lacks_room)?;
-        if !matches!(
-            action,
-            Action::Begin { .. } | Action::Lock { .. } | Action::Prepare { .. } | Action::Propose { .. }
-        ) {
+        if !self.units.lacks_room || !running.seeks_grantor() {
             return None;
         }
         let me = cx.options.me;
