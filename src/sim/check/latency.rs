@@ -72,7 +72,9 @@ pub(crate) fn check(world: &mut World, sample: &Sample) {
     let extra_us = 2 * distance_us * ROUND_TRIPS;
     let Some(bound) = sample.bound(&outage, extra_us) else { return };
     world.count(&format!("sim_timed_{:?}", sample.class).to_lowercase(), 1);
-    let finding = sample.failure(world, &outage, extra_us).or_else(|| sample.delay(bound, extra_us));
+    // A relay doubles the round trip of each of a unit's steps.
+    let hops = if sample.class == Class::Unit && matches!(outage.shape, Shape::Link(_)) { 2 } else { 1 };
+    let finding = sample.failure(world, &outage, extra_us).or_else(|| sample.delay(bound, hops * extra_us));
     if let Some(finding) = finding.or_else(|| sample.overreaction(world, &outage)) {
         let message = sample.describe(world, &outage, &finding);
         world.violate("latency", message);

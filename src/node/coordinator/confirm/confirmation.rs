@@ -332,7 +332,10 @@ impl Coordinator {
             // No answer from another zone can complete a local quorum.
             let counts =
                 |node| waiter.by == Asker::Retry || waiter.needed.depends_on(node) || waiter.wanted.depends_on(node);
-            if waits && now_us < round.until_us && round.subject(partition).awaited().any(counts) {
+            // After a dissent, a read phase is faster than the wait for a peer whose link seems to be cut.
+            let is_cut = |node| self.peers.is_late(node) || self.forwards.uses_relay(node);
+            let may_help = |node| counts(node) && !(standing.has_dissent && is_cut(node));
+            if waits && now_us < round.until_us && round.subject(partition).awaited().any(may_help) {
                 return None;
             }
         }

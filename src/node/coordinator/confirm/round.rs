@@ -194,10 +194,14 @@ impl Round {
         self.subjects[at].answers.iter_mut().find(|(node, _)| *node == peer).map(|(_, answer)| answer)
     }
 
-    /// Stops waiting for `peer` to answer the question that was addressed to `only`, or any question.
+    /// Stops waiting for `peer` to answer the question that was addressed to `only`, or any question, even an unsent one.
     fn give_up(&mut self, peer: NodeId, only: Option<Partition>) {
         for (node, answer) in self.subjects.iter_mut().flat_map(|subject| &mut subject.answers) {
-            if *node == peer && matches!(*answer, Answer::Awaited(to) if only.is_none_or(|only| only == to)) {
+            let is_open = match only {
+                Some(address) => *answer == Answer::Awaited(address),
+                None => matches!(answer, Answer::Unsent | Answer::Awaited(_)),
+            };
+            if *node == peer && is_open {
                 *answer = Answer::Declined;
             }
         }
@@ -447,6 +451,9 @@ impl Coordinator {
         cx: &mut RequestContext,
         peer: NodeId,
     ) -> Result<(), StoreError> {
+        if let Some(round) = &mut self.rounds.joining {
+            round.give_up(peer, None);
+        }
         for ticket in self.rounds.sent.keys().copied().collect::<Vec<_>>() {
             let Some(mut round) = self.rounds.take(ticket) else { continue };
             round.give_up(peer, None);
@@ -461,5 +468,22 @@ impl Coordinator {
         let result = self.advance_reads(cx, &mut round).and_then(|()| self.advance_questions(cx, &mut round));
         self.rounds.keep(ticket, round);
         result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_round_does_not_await_a_peer_that_fails_before_the_question_is_sent() {
+        let (partition, peer) = (Partition(0), NodeId(1));
+        let subjects = vec![Subject { partition, resets: 0, own: None, answers: SmallVec::new() }];
+        let mut round = Round { subjects, ..Round::default() };
+        round.ask(0, peer, 0);
+        for (only, awaited) in [(Some(partition), 1), (None, 0)] {
+            round.give_up(peer, only);
+            assert_eq!(round.subject(partition).awaited().count(), awaited);
+        }
     }
 }
