@@ -70,6 +70,12 @@ impl Coordinator {
             running.wake_us = if has_lease { now_us } else { running.wake_us.saturating_add(more_us) };
             self.wakes.insert((running.wake_us, *ticket));
         }
+        // Even a request that gets no more time must not leave an owner whose reply it could not read.
+        for running in self.running.values_mut() {
+            if let Stage::Forwarded { to, .. } = running.stage {
+                running.attempt.listen_until(now_us + self.peers.patience_us(to));
+            }
+        }
         true
     }
 

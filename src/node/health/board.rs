@@ -1,13 +1,22 @@
-//! Shows a node's frontends which peers its shards find unresponsive.
+//! Shows a node's frontends and shards which peers any shard finds unresponsive.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::data::id::NodeId;
 
-/// The number of shards that report each peer. A shard takes the lock only when its finding changes.
+/// A shard takes the lock only when a finding changes.
 #[derive(Clone, Default)]
-pub(crate) struct HealthBoard(Arc<Mutex<BTreeMap<NodeId, usize>>>);
+pub(crate) struct HealthBoard(Arc<Findings>);
+
+#[derive(Default)]
+struct Findings {
+    /// The number of shards that report each peer.
+    reports: Mutex<BTreeMap<NodeId, usize>>,
+    /// The number of reports ever made.
+    total: AtomicU64,
+}
 
 impl HealthBoard {
     /// Returns true if any shard finds the peer unresponsive.
@@ -17,6 +26,13 @@ impl HealthBoard {
 
     pub(super) fn report(&self, node: NodeId) {
         *self.reports().entry(node).or_default() += 1;
+        self.0.total.fetch_add(1, Ordering::Release);
+    }
+
+    /// Returns the reported peers if there has been a report since the last call with this `cursor`.
+    pub(super) fn news(&self, cursor: &mut u64) -> Vec<NodeId> {
+        let total = self.0.total.load(Ordering::Acquire);
+        if std::mem::replace(cursor, total) == total { Vec::new() } else { self.reports().keys().copied().collect() }
     }
 
     pub(super) fn withdraw(&self, node: NodeId) {
@@ -27,6 +43,6 @@ impl HealthBoard {
     }
 
     fn reports(&self) -> MutexGuard<'_, BTreeMap<NodeId, usize>> {
-        self.0.lock().expect("no code panics under the lock")
+        self.0.reports.lock().expect("no code panics under the lock")
     }
 }

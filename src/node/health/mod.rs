@@ -59,6 +59,7 @@ pub(crate) struct Health {
     /// How often a peer has answered after it had to be probed.
     pub silences_ended: u64,
     pub board: HealthBoard,
+    board_cursor: u64,
 }
 
 #[derive(Default)]
@@ -182,6 +183,10 @@ impl Health {
     /// Starts a batch. The time by which the batch is late counts against no peer.
     pub fn begin(&mut self, now_us: u64) {
         self.now_us = now_us;
+        // Another shard's finding starts the clock here too, so that a later request need not wait for it.
+        for node in self.board.news(&mut self.board_cursor) {
+            self.peers.entry(node).or_default().start_clock(now_us, now_us, self.farthest_us);
+        }
         let late_us = now_us.saturating_sub(self.due_us());
         let is_repeated = std::mem::replace(&mut self.was_stalled, late_us >= STALL_US);
         if !self.was_stalled {

@@ -113,6 +113,29 @@ fn the_late_reply_of_a_leader_that_receives_nothing_does_not_end_its_silence() {
 }
 
 #[test]
+fn an_idle_shard_checks_the_finding_of_another() {
+    let mut cluster = Cluster { cut: [(0, 2)].into(), ..Cluster::new() };
+    let mut other = crate::node::health::Health::default();
+    cluster.nodes[0].1.share_health_board(other.board.clone());
+    for peer in [1, 2] {
+        other.give_up(cluster.nodes[peer].0, 0);
+    }
+    pass(&mut cluster, 2_000);
+    assert_eq!(cluster.count(ALARMS), 1);
+}
+
+#[test]
+fn a_stall_makes_no_forwarded_request_leave_its_owner() {
+    let mut cluster = Cluster { delay_us: 1_000, ..Cluster::of(&["a", "b", "c", "d"], 1) };
+    let (ticket, request) = (u64::MAX, cluster.request("k", Op::Get, Consistency::default()));
+    let stall_ms = request.timeout_us / 2_000;
+    cluster.deliver(3, Event::Request(ClientRequest { ticket, request, terms: None, sole: false }));
+    cluster.tick(stall_ms);
+    cluster.answer(ticket).0.result.unwrap();
+    assert_eq!(cluster.count("forward_retries_total"), 0);
+}
+
+#[test]
 fn a_silence_does_not_lapse() {
     for planted in [InjectedBug::None, InjectedBug::SilenceLapses] {
         let mut cluster = Cluster { cut: [(0, 2)].into(), ..Cluster::new().with_bug_everywhere(planted) };

@@ -89,6 +89,11 @@ impl Attempt {
         self.until_us = self.until_us.saturating_add(stalled_us);
     }
 
+    /// Keeps the request or its reply from counting as lost before `until_us`.
+    pub fn listen_until(&mut self, until_us: u64) {
+        self.until_us = self.until_us.max(until_us);
+    }
+
     pub fn may_have_run(&self) -> bool {
         self.is_timed() || matches!(self.progress, Progress::Sent | Progress::Copied)
     }
