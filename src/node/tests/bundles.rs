@@ -468,3 +468,13 @@ fn every_driver_gets_its_lock_from_the_first_owner_with_room_or_else_from_the_la
         }
     }
 }
+
+#[test]
+fn a_verdict_that_one_cut_link_loses_arrives_through_a_relay() {
+    let mut cluster = Cluster { cut: [(0, 3)].into(), ..Cluster::of(&["z"; 4], 1) };
+    let began_ms = cluster.now.wall_ms;
+    for length in 1..=4 {
+        assert_eq!(cluster.run_bundle(3, vec![("k", append())]), replies([Reply::Integer(length)]));
+    }
+    assert!(cluster.now.wall_ms - began_ms <= 150);
+}
