@@ -226,8 +226,8 @@ impl Coordinator {
             now_us < predecessor.until_us
                 && keys.is_none_or(|keys| hashes(&running).any(|key| keys.binary_search(&key).is_ok()))
         });
-        if has_successor && running.bundle().is_some() && running.lock_id().is_some() {
-            // The bundle is bound to this node, so its driver must probe the owners again.
+        if has_successor && running.bundle().is_some() && (running.is_forwarded() || running.lock_id().is_some()) {
+            // Its probe or its sender has bound the bundle to this node, so its driver must probe the owners again.
             self.decline(cx, running, Decline::OwnerUnheard)?;
         } else if has_successor && running.is_forwarded() {
             // The sender may have left a failed successor, which this node must then find too.

@@ -238,6 +238,22 @@ fn only_a_script_skips_the_probe_and_only_just_after_a_reply() {
 }
 
 #[test]
+fn an_owner_that_yields_declines_a_script_without_a_probe_at_once() {
+    let (mut cluster, turn) = (Cluster::new(), Turn::Free { probe: None });
+    cluster.nodes[0].1.set_interpreter(Arc::new(Fixed(Vec::new())));
+    let probe = cluster.act(2, "k", Action::Prepare { unit: 7 }, Op::Exists);
+    cluster.answer(probe).0.result.unwrap();
+    cluster.announce_yielding(&[0], &[0, 1]);
+    let work = Work::Script { declared: vec![Key::new("k")], is_read_only: false, call: Bytes::new() };
+    let began_ms = cluster.now.wall_ms;
+    let script = cluster.act(2, "k", Action::Bundle(Box::new(Bundle { turn, work })), Op::Exists);
+    let (response, _) = cluster.answer(script);
+    assert_eq!(response.receipt.coordinator, Some(cluster.nodes[0].0));
+    assert_eq!(Verdict::of(&response.result.unwrap()), Some(Verdict::Declined(Decline::OwnerUnheard)));
+    assert!(cluster.now.wall_ms - began_ms < 50);
+}
+
+#[test]
 fn a_probed_transaction_takes_three_round_trips_and_counts_at_its_driver() {
     for driver in [1, 3] {
         let mut cluster = Cluster { delay_us: ROUND_TRIP_US / 2, ..Cluster::of(&["a", "b", "c", "d"], 1) };

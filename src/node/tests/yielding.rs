@@ -13,7 +13,7 @@ use crate::wire::unit::{Action, Claim, Envelope, LockId};
 
 impl Cluster {
     /// Gives the `informed` nodes a view in which exactly the `yielding` nodes yield.
-    fn announce_yielding(&mut self, yielding: &[usize], informed: &[usize]) {
+    pub(super) fn announce_yielding(&mut self, yielding: &[usize], informed: &[usize]) {
         let view = yielding.iter().fold(self.view.clone(), |view, node| view.with_yielding(self.nodes[*node].0, true));
         informed.iter().for_each(|node| self.deliver(*node, Event::News(News::View(Arc::new(view.clone())))));
     }

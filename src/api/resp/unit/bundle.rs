@@ -141,7 +141,8 @@ impl Runner {
     ) -> Option<Turn> {
         let may_wait = mono_us() - began_us < terms.timeout_us / 4 && self.check_client().is_ok();
         match reason {
-            Decline::OwnerUnheard => Box::pin(self.probe(key, terms)).await,
+            // An owner whose order of coordinators keeps differing answers each probe in the end, but declines each bundle.
+            Decline::OwnerUnheard if mono_us() - began_us < terms.timeout_us => Box::pin(self.probe(key, terms)).await,
             Decline::Queued if may_wait => Some(Turn::Free { probe: None }),
             _ => None,
         }
