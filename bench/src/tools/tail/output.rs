@@ -6,6 +6,8 @@ use crate::report::table::Table;
 
 /// A load generator that is later than this distorts the figures.
 const SEND_LAG_MAX_MS: f64 = 25.0;
+/// A disk that is slower than this distorts the figures of serial writes.
+const FSYNC_MAX_MS: f64 = 50.0;
 
 /// Describes a trial, with its table as `show` renders it.
 pub(super) fn describe(trial: &Trial, show: fn(&Table) -> String) -> String {
@@ -15,6 +17,12 @@ pub(super) fn describe(trial: &Trial, show: fn(&Table) -> String) -> String {
     }
     if trial.send_lag_ms > SEND_LAG_MAX_MS {
         lines.push(format!("- A request was sent {:.0} ms late: lower --rate or stop other work.", trial.send_lag_ms));
+    }
+    if trial.fsync_ms > FSYNC_MAX_MS {
+        lines.push(format!(
+            "- An fsync outside the nodes took {:.0} ms: serial writes wait for that disk.",
+            trial.fsync_ms
+        ));
     }
     format!("{}\n", lines.join("\n").trim_end())
 }

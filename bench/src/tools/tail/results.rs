@@ -32,6 +32,8 @@ pub(super) struct Trial {
     pub(super) fault: Fault,
     /// The longest delay of the load generator, which the figures include.
     pub(super) send_lag_ms: f64,
+    /// The tool's own slowest fsync during the fault. A serial write waits for the same disk.
+    pub(super) fsync_ms: f64,
     pub(super) rows: Vec<Row>,
 }
 

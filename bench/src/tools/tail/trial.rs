@@ -1,5 +1,6 @@
 //! Measures one fault on a new cluster.
 
+use std::io::Write;
 use std::iter::repeat_with;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -34,6 +35,7 @@ const FAULT_S: u64 = 6;
 const MEASURED_S: u64 = FAULT_S + 3;
 /// This exceeds a node's own deadline, so that the node's error arrives.
 const TIMEOUT: Duration = Duration::from_secs(4);
+const FSYNC_PAUSE: Duration = Duration::from_millis(25);
 
 /// Sends each command `rate` times a second before, during and after the fault.
 pub(super) async fn run(nodes: u16, fault: Fault, rate: u16, port: u16) -> Outcome<Trial> {
@@ -55,14 +57,35 @@ pub(super) async fn run(nodes: u16, fault: Fault, rate: u16, port: u16) -> Outco
     world.until_us.store((WARM_UP_S + MEASURED_S) * 1_000_000, Ordering::Relaxed);
     let injector = NodeInjector::new(cluster.client.clone(), Some(cluster), Duration::from_secs(MEASURED_S));
     let mut player = Player::new(injector, schedule, world.clone(), watch::channel(None).1);
+    let disk = tokio::task::spawn_blocking({
+        let world = world.clone();
+        move || slowest_fsync_ms(&world)
+    });
     let (samples, ()) = tokio::try_join!(load.run(world.clone()), player.play(MEASURED_S as f64, |_| ()))
         .inspect_err(|_| world.end_now())?;
+    let fsync_ms = disk.await??;
 
     let span = player.played.spans.first().ok_or("the fault did not start")?;
     let active_s = span.from_s..span.to_s.ok_or("the fault did not end")?;
     let rows = fault.commands().into_iter().map(|command| Row::of(command, fault, &active_s, &samples)).collect();
     let lags_ms = samples.iter().filter(|one| one.ended_s >= 0.0).map(|one| (one.sent_s - one.due_s) * 1e3);
-    Ok(Trial { nodes, fault, send_lag_ms: lags_ms.fold(0.0, f64::max), rows })
+    Ok(Trial { nodes, fault, send_lag_ms: lags_ms.fold(0.0, f64::max), fsync_ms, rows })
+}
+
+/// Fsyncs a file on the nodes' file system until the load ends, and returns the longest wait during the fault.
+fn slowest_fsync_ms(world: &World) -> Outcome<f64> {
+    let (mut file, mut slowest_ms) = (tempfile::tempfile()?, 0.0_f64);
+    while world.left_us() > 0 {
+        let began_s = world.at_s(world.now_us());
+        file.write_all(&[0])?;
+        file.sync_data()?;
+        let ended_s = world.at_s(world.now_us());
+        if ended_s >= 0.0 && began_s < FAULT_S as f64 {
+            slowest_ms = slowest_ms.max((ended_s - began_s) * 1e3);
+        }
+        std::thread::sleep(FSYNC_PAUSE);
+    }
+    Ok(slowest_ms)
 }
 
 /// Returns `count` hash tags whose first owner is `failing`. If the cluster has more nodes than replicas, `healthy` owns none
