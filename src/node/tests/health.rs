@@ -140,8 +140,13 @@ fn a_silence_does_not_lapse() {
     for planted in [InjectedBug::None, InjectedBug::SilenceLapses] {
         let mut cluster = Cluster { cut: [(0, 2)].into(), ..Cluster::new().with_bug_everywhere(planted) };
         cluster.run(0, "k", put("v"));
-        pass(&mut cluster, 2_000);
-        assert_eq!(is_reported(&cluster, 2), planted == InjectedBug::None);
+        pass(&mut cluster, 150);
+        // The search finds a forgotten silence again, so one check at the end would miss the lapse.
+        let lasts = (0..2_000).all(|_| {
+            cluster.tick(1);
+            is_reported(&cluster, 2)
+        });
+        assert_eq!(lasts, planted == InjectedBug::None);
     }
 }
 
@@ -175,7 +180,10 @@ fn late_answers_adapt_the_patience_to_a_slower_network() {
         cluster.run(0, "k", put("v"));
         pass(&mut cluster, 300);
     }
-    assert_eq!(cluster.count(ALARMS), 2, "one for each peer");
+    // The other nodes relay the first node's searches, and so probe their peers too.
+    for (_, shard, _) in &cluster.nodes {
+        assert_eq!(shard.status().stats.get(ALARMS), 2, "one for each peer");
+    }
 }
 
 #[test]

@@ -58,7 +58,7 @@ use super::injected_bugs::InjectedBug;
 use super::io::{RequestTicket, ShardOptions, Traffic};
 use super::replica::Overlay;
 use super::replica::ordered::score_index;
-use super::shard::Shard;
+use super::shard::{Shard, refuse};
 use crate::data::clock::Now;
 use crate::data::consistency::Consistency;
 use crate::data::id::{Incarnation, NodeId, OpId};
@@ -70,7 +70,7 @@ use crate::ring::record::{LATEST_VERSION, Record};
 use crate::ring::view::View;
 use crate::storage::{self, Batch, MemoryStore, Space, Storage, StoreError, Visitor};
 use crate::wire::control::HandoverBody;
-use crate::wire::message::Body;
+use crate::wire::message::{Body, Refusal};
 use crate::wire::shard_message::Message;
 
 /// A store that counts the entries that are read from it.
@@ -169,6 +169,8 @@ struct Cluster {
     cut: BTreeSet<(usize, usize)>,
     /// The nodes whose disks are nearly full.
     full: BTreeSet<usize>,
+    /// True if every node refuses forwarded requests, so that their senders coordinate them.
+    refuses_forwards: bool,
     /// False if all background messages are lost, so that no owner catches up.
     repairs: bool,
     /// The staging area of the worker threads, and how long each of their jobs takes. Without it, no snapshot is copied.
@@ -239,6 +241,7 @@ impl Cluster {
             isolated: None,
             cut: BTreeSet::new(),
             full: BTreeSet::new(),
+            refuses_forwards: false,
             repairs: true,
             worker: None,
             compares_ids: false,
@@ -309,6 +312,9 @@ impl Cluster {
         shard.has_room = !self.full.contains(&node);
         match event {
             Some(Event::Peer(received)) if !shard.has_room && received.message.grows() => {}
+            Some(Event::Peer(received)) if self.refuses_forwards && received.message.is_forward() => {
+                refuse(Event::Peer(received), "owner", Refusal::Busy { cause: "busy".into() }, &mut out);
+            }
             Some(event) => shard.handle_event(now, event, &mut overlay, &mut out)?,
             None => {}
         }

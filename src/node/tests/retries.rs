@@ -313,10 +313,10 @@ fn a_coordinator_that_replaces_an_owner_keeps_the_rows_of_a_retried_write() {
     let mut cluster = Cluster::of(&["z"; 4], 1);
     let first = named(&mut cluster, put("value"));
     attempt(&mut cluster, 0, &first);
-    // The write leaves the logs. The owners then take the requests of the fourth node for expired, so it coordinates.
+    // The write leaves the logs. The owners then refuse the requests of the fourth node, so it coordinates.
     cluster.wait(25);
     cluster.isolate(Some(2));
-    cluster.ahead_ms = Some((3, -400));
+    (cluster.refuses_forwards, cluster.ahead_ms) = (true, Some((3, -400)));
     let consistency = Consistency { write: Level::All, ..first.consistency };
     let response = cluster.call(3, Request { timeout_us: 100_000, consistency, ..first }, Terms::default()).0;
     assert!(response.result.is_ok() && response.receipt.duplicate, "{response:?}");
@@ -347,13 +347,13 @@ fn a_write_takes_a_later_timestamp_than_a_missed_one_from_a_faster_clock() {
 
 #[test]
 fn a_write_that_every_owner_has_refused_is_still_a_first_attempt() {
-    // The owners take the requests of the fourth node, whose clock is behind theirs, for expired.
+    // The owners refuse the requests of the fourth node, whose clock is behind theirs.
     let mut cluster = Cluster::of(&["z"; 4], 1);
     cluster.run(0, "k", put("old"));
     cluster.now.wall_ms += 400;
     cluster.run(0, "k", put("ahead"));
     let request = Request { timeout_us: 100_000, ..cluster.request("k", put("last"), Consistency::default()) };
-    cluster.ahead_ms = Some((3, -400));
+    (cluster.refuses_forwards, cluster.ahead_ms) = (true, Some((3, -400)));
     let request = Request { op_id: Some(OpId::new(cluster.now.wall_ms - 400, [1; 10])), ..request };
     let response = cluster.call(3, request, Terms::default()).0;
     assert!(response.result.is_ok() && response.receipt.stamped_again, "{response:?}");

@@ -111,8 +111,8 @@ fn a_future_owner_that_has_copied_only_the_id_of_a_write_runs_its_retry() {
     let retry = Request { fresh: false, timeout_us: 100_000, ..cluster.request("k", add(), Consistency::default()) };
     let copied = [(retry.op_id.unwrap(), Dot { incarnation: Incarnation(7), counter: 1 }, false)];
     cluster.with_replica(3, |replica, overlay| replica.store_operations(overlay, Partition(0), &copied).unwrap());
-    // The owners take the requests of the fourth node for expired, so it coordinates.
-    cluster.ahead_ms = Some((3, -400));
+    // The owners refuse the requests of the fourth node, so it coordinates.
+    (cluster.refuses_forwards, cluster.ahead_ms) = (true, Some((3, -400)));
     let response = cluster.call(3, retry, Terms::default()).0;
     assert!(response.result.is_ok() && response.receipt.coordinator == Some(cluster.nodes[3].0), "{response:?}");
     assert_eq!(cluster.members_at(0), MEMBERS.len());

@@ -84,13 +84,14 @@ fn each_write_of_a_lost_or_refused_batch_gets_a_fallback_node() {
 fn writes_that_share_a_timer_each_get_a_fallback_node_at_their_own_time() {
     let mut cluster = Cluster { cut: [(2, 0)].into(), repairs: false, ..Cluster::of(&["z"; 4], 1) };
     let all = Consistency { write: Level::All, ..Consistency::default() };
+    // A write asks after a third of its timeout, and then gives a responsive owner another 25 ms.
     // The last two writes move together, when the owner becomes unresponsive.
     let tickets =
-        [("a", 240_000), ("b", 180_000), ("c", 270_000), ("d", 600_000), ("e", 660_000)].map(|(key, timeout_us)| {
+        [("a", 195_000), ("b", 165_000), ("c", 210_000), ("d", 600_000), ("e", 660_000)].map(|(key, timeout_us)| {
             let request = Request { timeout_us, ..cluster.request(key, Op::SetAdd { members: vec!["m".into()] }, all) };
             cluster.submit(0, request, Terms::default())
         });
-    for (ticket, took_us) in tickets.into_iter().zip([80_000, 60_000, 90_000, 97_000, 96_000]) {
+    for (ticket, took_us) in tickets.into_iter().zip([90_000, 80_000, 95_000, 97_000, 96_000]) {
         let Response { result, receipt } = cluster.answer(ticket).0;
         assert_eq!((result, receipt.took_us), (Ok(Reply::Integer(1)), took_us));
     }

@@ -30,10 +30,10 @@ fn a_hundred_clients_run_300_transactions_per_simulated_second_on_two_slots() {
 fn no_write_is_visible_before_all_owners_have_the_stamp() {
     let mut cluster = Cluster::start();
     let [near, far] = [0, 1].map(|at| cluster.key_at(at));
-    // The proposal arrives after 100 ms, and the stamp after 200 ms.
-    cluster.delays_us[0][1] = 100_000;
+    // The proposal arrives after 20 ms, and the stamp after 40 ms. A relay would bypass a slower link.
+    cluster.delays_us[0][1] = 20_000;
     let mut writer = cluster.submit(0, &encode(&format!("MULTI\nSET {near} v\nSET {far} v\nEXEC")));
-    cluster.rest(180_000);
+    cluster.rest(32_000);
     let mut reader = cluster.submit(2, &encode(&format!("GET {near}")));
     cluster.rest(1_000_000);
     assert_eq!(read(&mut reader), "$-1\r\n");
