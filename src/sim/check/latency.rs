@@ -98,7 +98,9 @@ impl Sample {
         let change_us = if self.class == Class::Serial { ELECTION_US } else { DISCOVERY_US };
         let rest_us = until_us.saturating_sub(self.begun_us);
         let first_us = match shape {
-            Shape::Slow if self.begun_us < from_us + YIELDED_US => return None,
+            Shape::Slow if self.begun_us < from_us + YIELDED_US => {
+                return Some((YIELDED_US, "a node that has not yielded yet"));
+            }
             Shape::Stall => rest_us + change_us,
             _ if !self.class.needs_first_owner() => change_us,
             Shape::ShortPause => rest_us + change_us,
