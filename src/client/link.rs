@@ -98,7 +98,7 @@ pub(crate) struct WaitLimits {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Failover {
     Never,
-    /// A read leaves if the node sends no packets, or answers no requests at all.
+    /// A read leaves if the node sends no packets, answers no requests at all, or is found to lack a quorum.
     AnyTime,
     /// A write leaves a node that sends no packets, once its lease has ended. Before that, this attempt could overwrite the
     /// client's next write. A node below protocol version 9 knows no leases, and gets the whole time.
@@ -142,15 +142,17 @@ pub(crate) enum CallFailure {
     /// The lease of a write has ended, and the node sends no packets. The request may have arrived.
     Lapsed(LateReply),
     /// The node is reachable but has answered no request for twice its usual worst latency. It may be partitioned from
-    /// its peers.
+    /// its peers. A read also ends with this once another request has found the node silent or isolated.
     Stuck(LateReply),
 }
 
 /// The reason why the client stopped waiting for a reply.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum WaitEnd {
-    /// No packet has arrived since the request was sent.
+    /// No packet has arrived since the request was sent, or despite pings.
     Unreachable,
+    /// Another request has found the node silent or isolated.
+    Moved,
     /// The node is reachable but has answered no request for twice its usual worst latency ([`CallFailure::Stuck`]).
     Stuck,
     /// The time limit has passed.
@@ -196,6 +198,8 @@ pub(crate) struct LinkState {
     /// lower sequence number do not count toward closing the link.
     last_event_ticket: AtomicU64,
     answers: AtomicU64,
+    /// How often the node was found silent or isolated. A waiting read leaves when this changes.
+    faults: AtomicU64,
     /// A decaying maximum of recent reply latencies, in microseconds.
     slowest_us: AtomicU64,
     /// The transport's round trip, as sampled for a recent write.
@@ -218,6 +222,7 @@ impl LinkState {
             silent: AtomicU32::new(0),
             last_event_ticket: AtomicU64::new(0),
             answers: AtomicU64::new(0),
+            faults: AtomicU64::new(0),
             slowest_us: AtomicU64::new(0),
             round_trip_us: AtomicU64::new(0),
             pinged_step: AtomicU64::new(0),
@@ -471,7 +476,11 @@ impl Link {
                 self.shared.slowest_us.fetch_max(began.elapsed().as_micros() as u64, Ordering::Relaxed);
                 Err(CallFailure::Stuck(LateReply { answer, _ticket: ticket }))
             }
+            Err(WaitEnd::Moved) => Err(CallFailure::Stuck(LateReply { answer, _ticket: ticket })),
             Err(quiet) => {
+                if quiet == WaitEnd::Unreachable {
+                    self.move_reads();
+                }
                 let counts = quiet == WaitEnd::Unreachable || limits.longest >= COUNTED_TIMEOUT_MIN;
                 if counts && self.shared.handle_timeout(number) {
                     self.close("no answers");
@@ -481,6 +490,11 @@ impl Link {
                 Err(if has_lapsed { CallFailure::Lapsed(late) } else { CallFailure::Silent(late) })
             }
         }
+    }
+
+    /// Makes every waiting read that has another node to try leave at its next check.
+    pub fn move_reads(&self) {
+        self.shared.faults.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns true if the node honours leases and reports its fitness.
@@ -531,7 +545,7 @@ impl Link {
         Err(WaitEnd::Unreachable)
     }
 
-    /// Makes a live node send a packet. All waiting writes share one ping, whose reply matches no request.
+    /// Makes a live node send a packet. All waiting requests share one ping, whose reply matches no request.
     fn ping(&self) {
         let step = self.shared.created.elapsed().as_micros() as u64 / ClientLease::STEP_US_MIN;
         if self.shared.pinged_step.swap(step, Ordering::Relaxed) != step {
@@ -541,7 +555,7 @@ impl Link {
     }
 
     /// Waits up to `longest` for a reply. If `before` holds the transport statistics from when the request was sent,
-    /// the wait ends early when the node appears unreachable or stuck.
+    /// the wait ends early when the node appears unreachable or stuck, to this request or to another.
     async fn wait(
         &self,
         answer: &mut oneshot::Receiver<Received>,
@@ -553,22 +567,32 @@ impl Link {
         let unreachable_after = UNREACHABLE_AFTER.max(before.round_trip * UNREACHABLE_ROUND_TRIPS);
         let stuck_after =
             self.shared.late_after().map_or(Duration::MAX, |late_after| late_after.max(unreachable_after));
-        let mut waited = Duration::ZERO;
-        for check_at in [unreachable_after, stuck_after].into_iter().filter(|check_at| *check_at < longest) {
-            if let Ok(answered) = timeout(check_at - waited, &mut *answer).await {
+        let (began, faults) = (entropy::instant(), self.shared.faults.load(Ordering::Relaxed));
+        let (mut step, mut packets, mut quiet_steps) = (unreachable_after, before.packets, 0);
+        let mut left = longest;
+        while step < left {
+            if let Ok(answered) = timeout(step, &mut *answer).await {
                 return Ok(answered);
             }
-            waited = check_at;
-            let now = self.wire.path_stats();
-            if now.packets == before.packets {
+            let (now, waited) = (self.wire.path_stats(), began.elapsed());
+            quiet_steps = if now.packets == packets { quiet_steps + 1 } else { 0 };
+            // The first quiet step precedes the pings.
+            if now.packets == before.packets || quiet_steps > QUIET_STEPS {
                 return Err(WaitEnd::Unreachable);
             }
+            if self.shared.faults.load(Ordering::Relaxed) != faults {
+                return Err(WaitEnd::Moved);
+            }
             let is_answering = self.shared.answers.load(Ordering::Relaxed) > answers;
-            if check_at == stuck_after && !is_answering && now.bytes - before.bytes < STUCK_BYTES_MAX {
+            if waited >= stuck_after && !is_answering && now.bytes - before.bytes < STUCK_BYTES_MAX {
                 return Err(WaitEnd::Stuck);
             }
+            if quiet_steps > 0 {
+                self.ping();
+            }
+            (step, packets, left) = (unreachable_after / QUIET_STEPS, now.packets, longest.saturating_sub(waited));
         }
-        timeout(longest - waited, answer).await.map_err(|_| WaitEnd::Slow)
+        timeout(left, answer).await.map_err(|_| WaitEnd::Slow)
     }
 }
 
@@ -652,6 +676,27 @@ mod tests {
                 _ => assert_eq!(version, 8),
             }
         }
+    }
+
+    #[tokio::test]
+    async fn an_acknowledged_read_leaves_once_its_node_is_found_isolated() {
+        let wire = Acknowledges { version: 9, is_live: true, frames: Arc::default() };
+        let link = Link::new(Box::new(wire), Arc::new(LinkState::new(16, 1 << 20)));
+        let limits = WaitLimits { longest: Duration::from_secs(60), failover: Failover::AnyTime };
+        let isolate = async {
+            tokio::time::sleep(UNREACHABLE_AFTER * 4).await;
+            link.move_reads();
+        };
+        let (result, ()) = tokio::join!(link.call(|ticket| ClientMessage::Layout { ticket }, limits), isolate);
+        assert!(matches!(result, Err(CallFailure::Stuck(_))));
+    }
+
+    #[tokio::test]
+    async fn a_lone_read_leaves_a_node_that_falls_silent_after_a_packet() {
+        let (link, (_asker, mut answer)) = (unresponsive_link(), oneshot::channel());
+        let before = PathStats { packets: u64::MAX, ..PathStats::default() };
+        let waited = link.wait(&mut answer, Duration::from_secs(60), Some(before)).await;
+        assert!(matches!(waited, Err(WaitEnd::Unreachable)));
     }
 
     #[test]

@@ -69,6 +69,9 @@ impl Slot {
         let until = now + ISOLATED_AVOID;
         let isolated = self.isolated.get_or_insert(Isolated { since: now, by_clock, until });
         (isolated.by_clock, isolated.until) = (by_clock, until);
+        if !by_clock && let Some(link) = self.link() {
+            link.move_reads();
+        }
     }
 
     fn link(&self) -> Option<&Arc<Link>> {

@@ -73,6 +73,8 @@ pub fn is_most(owners: usize, replicas: u8) -> bool {
 /// still serve requests that need no other node.
 pub fn next_hop(hops: &[Hop], spread: u64) -> Option<usize> {
     let owners = hops.iter().filter(|hop| hop.owner.is_some()).count();
+    // An owner that yields leaves a gap among the positions.
+    let rank = |position: usize| hops.iter().filter(|hop| hop.owner.is_some_and(|other| other < position)).count();
     let turned = |position: usize, among: usize| match among as u64 {
         0 => 0,
         among => (position as u64).wrapping_add(spread) % among,
@@ -81,7 +83,7 @@ pub fn next_hop(hops: &[Hop], spread: u64) -> Option<usize> {
         let hop = hops[at];
         let doubtful = !hop.is_up() || hop.resting;
         let turn = match hop.owner {
-            Some(position) => turned(position, owners),
+            Some(position) => turned(rank(position), owners),
             None => turned(at, hops.len()),
         };
         let failures = hop.failures.saturating_add(2 * u32::from(doubtful));
@@ -236,6 +238,12 @@ mod tests {
             counts[next_hop(&hops, spread).expect("a hop")] += 1;
         }
         assert_eq!(counts, [100, 100, 100, 0]);
+    }
+
+    #[test]
+    fn the_other_owners_share_the_work_of_one_that_yields() {
+        let hops = [up(Some(0)), up(None), up(Some(2))];
+        assert_eq!([0, 1].map(|spread| next_hop(&hops, spread)), [Some(0), Some(2)]);
     }
 
     #[test]

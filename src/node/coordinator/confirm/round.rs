@@ -324,7 +324,7 @@ impl Coordinator {
         let mut peers: SmallVec<[NodeId; 4]> = cx.view.owners(partition).filter(answers).collect();
         peers.sort_by_key(|node| {
             let is_late = self.peers.is_late(*node) || self.peers.is_slow(*node, cx.view.owners(partition));
-            (quorum.is_far(*node), is_late, !is_asked(*node), self.peers.hedge_us([*node], []))
+            (quorum.is_far(*node), cx.view.yields(*node), is_late, !is_asked(*node), self.peers.hedge_us([*node], []))
         });
         peers
     }

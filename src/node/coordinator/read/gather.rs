@@ -403,7 +403,9 @@ impl Coordinator {
         let is_no_better = |node| Some(mine?.seen.covers(cx.exchange.told_by(node, running.partition)?));
         candidates.sort_by_key(|node| {
             let is_slow = self.peers.is_late(*node) || self.peers.is_slow(*node, cx.view.owners(running.partition));
-            (self.peers.is_unresponsive(*node), reads.quorum.is_far(*node), is_no_better(*node) == Some(true), is_slow)
+            // The reply of an owner that is catching up may not count, which costs a second round trip.
+            let is_behind = (is_no_better(*node) == Some(true), cx.view.yields(*node));
+            (self.peers.is_unresponsive(*node), reads.quorum.is_far(*node), is_behind, is_slow)
         });
         let mut expected_acks = reads.acks.clone();
         expected_acks.extend(reads.expected().map(|node| (node, reads.ack_of(cx, node))));
