@@ -161,3 +161,14 @@ fn a_node_that_is_cut_off_releases_a_client_with_a_lease() {
     }
     assert!(cluster.write_with_lease(Consistency::ONE, 90_000).0.is_ok());
 }
+
+#[test]
+fn a_read_spares_an_owner_that_yields() {
+    for yielding in [1, 2] {
+        let mut cluster = Cluster::new();
+        cluster.run(0, "k", put("v"));
+        cluster.announce_yielding(&[yielding], &[0, 1, 2]);
+        let acks = cluster.run_with(0, "k", Op::Get, Terms::default()).0.receipt.acks;
+        assert!(acks.len() == 2 && acks.iter().all(|ack| ack.node != cluster.nodes[yielding].0), "{acks:?}");
+    }
+}
