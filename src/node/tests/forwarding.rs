@@ -6,9 +6,12 @@ use crate::data::consistency::Consistency;
 use crate::data::list::{End, ListOp};
 use crate::data::op::{Op, Reply, RequestError, Response};
 use crate::data::terms::Terms;
-use crate::node::event::{Event, News};
+use crate::node::event::{Event, News, Received};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
+use crate::wire::forwarding::{Forwarding, ForwardingBody, Leg};
+use crate::wire::levels::{LevelBody, LevelMessage};
+use crate::wire::message::Body;
 
 /// The node that does not own the key.
 const SENDER: usize = 3;
@@ -159,4 +162,35 @@ fn a_distant_cluster_keeps_to_its_first_owner() {
     }
     let counters = ["takeovers_total", "forward_retries_total", "forward_hedges_total", "expired_requests_total"];
     assert_eq!(counters.map(|name| cluster.count(name)), [0; 4]);
+}
+
+/// If `event` is the reply to a forwarded request, returns its owner's report that this reply is lost.
+fn report_of_loss(event: &Event) -> Option<Event> {
+    let Event::Peer(Received { from, epoch, message, .. }) = event else { return None };
+    let Some(Body::ForwardReply { ticket, .. }) = message.body() else { return None };
+    let body =
+        LevelBody::Forwarding(Forwarding { leg: Leg::Direct, body: ForwardingBody::ReplyLost { ticket: *ticket } });
+    let message = LevelMessage { partition: message.partition(), body }.into();
+    Some(Event::Peer(Received { from: *from, epoch: *epoch, arrived_us: 0, message }))
+}
+
+#[test]
+fn a_reply_that_is_reported_as_lost_causes_a_retry_only_if_it_does_not_follow() {
+    for is_lost in [false, true] {
+        let mut cluster = Cluster { delay_us: 1_000, ..Cluster::of(&["a", "b", "c", "d"], 1) };
+        let request = cluster.request("k", put("v"), Consistency::default());
+        let ticket = cluster.submit(SENDER, request, Terms::default());
+        let found = (0..20).find_map(|_| {
+            cluster.tick(1);
+            cluster.queue.iter().find_map(|(at, (_, event))| Some((*at, report_of_loss(event.as_ref()?)?)))
+        });
+        let (at, report) = found.unwrap();
+        if is_lost {
+            cluster.queue.remove(&at);
+        }
+        cluster.deliver(SENDER, report);
+        (0..10).for_each(|_| cluster.tick(1));
+        assert_eq!(cluster.count("forwards_total"), 1 + u64::from(is_lost));
+        assert_eq!(cluster.answer(ticket).0.result, Ok(Reply::Bool(true)));
+    }
 }

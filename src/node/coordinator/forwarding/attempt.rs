@@ -21,6 +21,8 @@ use crate::wire::message::Ticket;
 
 /// A request is sent to one owner again at most this often because it had no lease, or found no link.
 const RESENDS_MAX: u8 = 8;
+/// How long a sender still awaits a reply that the owner has reported as lost. The report may have overtaken the reply.
+const OVERTAKEN_US: u64 = 5_000;
 
 /// The rule by which a request leaves its owner.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
@@ -65,6 +67,8 @@ pub(in crate::node::coordinator) struct Attempt {
     resends: u8,
     /// The number of leases that have proved too short. Each doubles the next one.
     lapses: u8,
+    /// True once the owner has reported that it no longer has the reply. The next check retries the request.
+    is_reply_lost: bool,
 }
 
 impl Attempt {
@@ -230,6 +234,9 @@ impl Coordinator {
         to: NodeId,
     ) -> Result<(), StoreError> {
         let (now_us, attempt, partition) = (cx.now.mono_us, running.attempt, running.partition);
+        if attempt.is_reply_lost {
+            return self.retry_at_same_owner(cx, running, to);
+        }
         self.peers.expect(to, partition, now_us);
         running.wake_us = now_us + CHECK_US;
         let reach = match attempt.rule {
@@ -379,14 +386,30 @@ impl Coordinator {
         Ok(None)
     }
 
-    /// Continues a request whose owner no longer has the reply. A retry there finds it by the operation ID.
-    pub(super) fn retry_at_same_owner(
+    /// Handles an owner's report that it no longer has the reply. If the direct link works, that reply may still arrive.
+    pub(super) fn handle_reply_lost(
         &mut self,
         cx: &mut RequestContext,
-        owner: NodeId,
+        way: Way,
         ticket: Ticket,
     ) -> Result<(), StoreError> {
-        let Some(mut running) = self.unpark_forwarded(owner, ticket) else { return Ok(()) };
+        let Some(mut running) = self.unpark_forwarded(way.peer, ticket) else { return Ok(()) };
+        if way.is_relayed() {
+            return self.retry_at_same_owner(cx, running, way.peer);
+        }
+        running.attempt.is_reply_lost = true;
+        running.wake_us = running.deadline_us.min(cx.now.mono_us + OVERTAKEN_US);
+        self.park(ticket, running);
+        Ok(())
+    }
+
+    /// Continues a request whose owner no longer has the reply. A retry there finds it by the operation ID.
+    fn retry_at_same_owner(
+        &mut self,
+        cx: &mut RequestContext,
+        mut running: Box<InFlightRequest>,
+        owner: NodeId,
+    ) -> Result<(), StoreError> {
         if running.lock_id().is_some() && !running.needs.is_read() {
             return self.forward_on(cx, running, true);
         }

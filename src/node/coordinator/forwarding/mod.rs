@@ -119,7 +119,7 @@ impl Coordinator {
             ForwardingBody::Reply { ticket, response, proof } => {
                 self.take_forward_reply(cx, peer, ticket, *response, proof)?;
             }
-            ForwardingBody::ReplyLost { ticket } => self.retry_at_same_owner(cx, peer, ticket)?,
+            ForwardingBody::ReplyLost { ticket } => self.handle_reply_lost(cx, way, ticket)?,
             ForwardingBody::KeysInUse(keys) if cx.view.is_owner(partition, peer) => {
                 self.take_keys_in_use(now_us, (partition, peer), keys);
             }
