@@ -26,6 +26,7 @@ use crate::data::id::{Incarnation, NodeId, Partition, mix64};
 use crate::data::mutation::Delta;
 use crate::data::op::{Key, RequestError};
 use crate::node::coordinator::plan::needs_pre_read;
+use crate::node::health::PATIENCE_MIN_US;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::Replica;
 use crate::storage::StoreError;
@@ -40,6 +41,8 @@ const QUEUE_MAX: usize = 4_096;
 const STUCK_US: u64 = 600_000;
 /// A round that takes this long ends the leadership, because the answers collected so far may be outdated.
 const ROUND_US_MAX: u64 = 5_000_000;
+/// A slow leader continues without the vote of a failed candidate for this long. A slow node yields sooner.
+const POSTPONED_US_MAX: u64 = 5_000_000;
 
 /// The parts of the shard's serial state that a leader uses.
 pub(super) struct LeaderContext<'a> {
@@ -76,6 +79,8 @@ pub(super) struct Leader {
     pub ballot: Option<Ballot>,
     pub highest_rival: Option<Ballot>,
     objection: Option<(NodeId, Objection)>,
+    /// The ballot of a candidate without whose vote this leader continues, and the time of its first objection.
+    postponed: Option<(Ballot, u64)>,
     stage: Stage,
     pub queue: VecDeque<Command>,
     pub flight: Flight,
@@ -83,6 +88,8 @@ pub(super) struct Leader {
     rounds: u64,
     decided: u64,
     decided_us: u64,
+    /// The duration of the last decided round.
+    round_us: u64,
     /// The voters of the last decided round.
     pub acks: Vec<Ack>,
     /// The last position and the time of the last chosen proposal.
@@ -99,12 +106,14 @@ impl Leader {
             ballot: None,
             highest_rival: None,
             objection: None,
+            postponed: None,
             stage: Stage::Waiting(0),
             queue: VecDeque::new(),
             flight: Flight::default(),
             rounds: 0,
             decided: 0,
             decided_us: 0,
+            round_us: 0,
             acks: Vec::new(),
             position: 0,
             time_ms: 0,
@@ -178,6 +187,7 @@ impl Leader {
 
     /// Abandons the current round or unit, and schedules a new election.
     pub fn stand_again(&mut self, at_us: u64) {
+        self.postponed = None;
         if let Stage::Unit(unit) = std::mem::replace(&mut self.stage, Stage::Waiting(at_us)) {
             self.queue.extend(unit.steps);
         }
@@ -226,6 +236,14 @@ impl Leader {
         round: Round,
         result: Result<Consent, Objection>,
     ) -> Result<(), StoreError> {
+        if let Err(Objection::Outbid(rival)) = &result
+            && rival.node == from
+            && self.ballot == Some(round.ballot)
+            && self.may_postpone_election(cx, from)
+        {
+            self.postponed = Some((*rival, self.postponed.map_or(cx.now.mono_us, |(_, since_us)| since_us)));
+            return Ok(());
+        }
         match (result, &mut self.stage) {
             (Ok(consent), Stage::Electing(poll) | Stage::Deciding(poll)) if poll.round == round => {
                 cx.note_context(from, self.partition, &consent.seen)?;
@@ -241,6 +259,28 @@ impl Leader {
             (Err(_), _) => {}
         }
         Ok(())
+    }
+
+    /// Returns true if this leader is slow, and can continue without `candidate`, which has promised its own higher ballot.
+    ///
+    /// An election would cost the waiting commands much of their time. If the candidate has won, another voter objects too.
+    /// The candidate objects to every further question, so the leader evaluates this again.
+    fn may_postpone_election(&self, cx: &SerialContext, candidate: NodeId) -> bool {
+        let is_recovering = |node: NodeId| self.poll().is_some_and(|poll| poll.recovering.contains(&node));
+        !matches!(self.stage, Stage::Waiting(_) | Stage::Electing(_))
+            && self.poll().map_or(0, |poll| poll.age_us(cx)).max(self.round_us) >= PATIENCE_MIN_US
+            && !self.is_stuck(cx)
+            && self
+                .postponed
+                .is_none_or(|(rival, since_us)| rival.node == candidate && cx.now.mono_us < since_us + POSTPONED_US_MAX)
+            && cx.is_majority(self.partition, |node| node != candidate && cx.may_respond(node) && !is_recovering(node))
+            && !self.needs_more_than_majority(cx)
+    }
+
+    fn needs_more_than_majority(&self, cx: &SerialContext) -> bool {
+        self.commands()
+            .filter_map(Command::request)
+            .any(|request| request.consistency.exceeds_majority(cx.view.layout.replicas))
     }
 
     /// Does all the work that needs no further input. Returns a successor if this node must stop leading.
@@ -303,6 +343,13 @@ impl Leader {
         if matches!(self.stage, Stage::Unit(_)) || self.poll().is_some_and(|poll| poll.has_majority(cx)) {
             self.objection.take_if(|(_, objection)| *objection == Objection::HasLeader);
             return None;
+        }
+        if let Some((rival, _)) = self.postponed
+            && self.objection.is_none()
+            && matches!(self.stage, Stage::Idle)
+            && self.needs_more_than_majority(cx)
+        {
+            self.objection = Some((rival.node, Objection::Outbid(rival)));
         }
         let (objector, objection) = self.objection.take()?;
         let Objection::Outbid(rival) = objection else { return Some(Successor(Some(objector))) };
@@ -482,6 +529,7 @@ impl Leader {
             return Ok(None);
         }
         (self.decided, self.decided_us, self.acks) = (poll.round.number, cx.now.mono_us, acks);
+        self.round_us = poll.age_us(cx);
         let unchecked = self.flight.commands.iter().map(|(command, _)| command).filter(needs_check);
         let keys: Vec<&Key> = unchecked.filter_map(Command::request).map(|request| &request.key).collect();
         if !keys.is_empty() {

@@ -3,6 +3,8 @@
 use super::serial::{increment, serial};
 use super::*;
 use crate::data::op::Outcome;
+use crate::wire::levels::LevelBody;
+use crate::wire::serial::{Ballot, Objection, SerialBody};
 
 /// Returns three owners and a further node. Node 0 leads, and `k` is 1.
 fn led_by_first_owner(planted: InjectedBug) -> Cluster {
@@ -111,5 +113,28 @@ fn a_leader_that_yields_passes_its_commands_on() {
     for node in 0..4 {
         let Response { result, receipt } = cluster.run_with(node, "k", increment(), serial()).0;
         assert_eq!((result, receipt.coordinator), (Ok(Reply::Integer(node as i64 + 2)), Some(cluster.nodes[1].0)));
+    }
+}
+
+#[test]
+fn only_a_slow_leader_continues_without_the_vote_of_a_failed_candidate() {
+    for (delay_us, holds_election) in [(1_000, true), (100_000, false)] {
+        let mut cluster = Cluster { delay_us, ..led_by_first_owner(InjectedBug::None) };
+        let (candidate, elections) = (cluster.nodes[1].0, cluster.count("serial_elections_total"));
+        let ticket = start(&mut cluster, 0, increment());
+        for _ in 0..600 {
+            for (_, event) in cluster.queue.values_mut() {
+                if let Some(Event::Peer(Received { from, message: Message::Level(message), .. })) = event
+                    && *from == candidate
+                    && let LevelBody::Serial(SerialBody::Reply { round, result }) = &mut message.body
+                    && round.ballot.number == 1
+                {
+                    *result = Err(Objection::Outbid(Ballot { number: 2, node: candidate, nonce: 0 }));
+                }
+            }
+            cluster.tick(1);
+        }
+        assert_eq!(cluster.answer(ticket).0.result, Ok(Reply::Integer(2)));
+        assert_eq!(cluster.count("serial_elections_total") > elections, holds_election);
     }
 }
