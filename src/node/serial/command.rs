@@ -48,6 +48,8 @@ pub(super) struct Command {
     pub refusal: Option<RequestError>,
     /// True once the command may take effect even if this node gives up on it.
     pub is_in_doubt: bool,
+    /// The ticket of the first forwarded attempt that this node has stopped awaiting.
+    pub abandoned: Option<Ticket>,
     /// The number of rounds that the local leader had begun when it queued the command.
     pub rounds_before: u64,
 }
@@ -81,6 +83,7 @@ impl Command {
             refusers: Vec::new(),
             refusal: None,
             is_in_doubt: false,
+            abandoned: None,
             rounds_before: 0,
         }
     }

@@ -84,6 +84,20 @@ impl Router {
         forwards.into_values().map(Forward::unanswered).chain(paused)
     }
 
+    /// Removes and returns the resent write whose abandoned attempt has been chosen, if this late answer shows that. An attempt
+    /// that has changed nothing does not count, because the resent one may still run.
+    fn take_completed(&mut self, ticket: Ticket, answer: &Answer) -> Option<Command> {
+        if answer.response.result.is_err() || answer.response.receipt.unchanged {
+            return None;
+        }
+        let is_completed = |command: &Command| command.abandoned == Some(ticket) && command.writes();
+        if let Some(at) = self.paused.iter().position(is_completed) {
+            return Some(self.paused.remove(at));
+        }
+        let resent = *self.forwards.iter().find(|(_, forward)| is_completed(&forward.command))?.0;
+        self.forwards.remove(&resent).map(|forward| forward.command)
+    }
+
     fn review_by(&mut self, cx: &SerialContext, deadline_us: u64) {
         self.due_us = Some(self.due_us.unwrap_or(cx.now.mono_us + REVIEW_US).min(deadline_us));
     }
@@ -327,7 +341,12 @@ impl Serial {
         ticket: Ticket,
         answer: Answer,
     ) -> Result<(), StoreError> {
-        let Some(Forward { mut command, .. }) = self.router.forwards.remove(&ticket) else { return Ok(()) };
+        let Some(Forward { mut command, .. }) = self.router.forwards.remove(&ticket) else {
+            if let Some(command) = self.router.take_completed(ticket, &answer) {
+                command.pass_back(cx, answer);
+            }
+            return Ok(());
+        };
         let (Err(error), None) = (&answer.response.result, answer.place) else {
             let is_step = matches!(command.task, Task::Step(..));
             self.router.prefer(command.partition, is_step.then_some(from), cx.now.mono_us);
@@ -367,6 +386,7 @@ impl Serial {
                     command.fail(cx, error);
                 } else {
                     command.prepare_resend(cx);
+                    command.abandoned = command.abandoned.or(Some(ticket));
                     self.router.paused.push(command);
                 }
                 continue;

@@ -138,3 +138,15 @@ fn only_a_slow_leader_continues_without_the_vote_of_a_failed_candidate() {
         assert_eq!(cluster.count("serial_elections_total") > elections, holds_election);
     }
 }
+
+#[test]
+fn the_late_answer_to_a_first_attempt_completes_the_resent_write() {
+    let mut cluster = Cluster { delay_us: 60_000, ..led_by_first_owner(InjectedBug::None) };
+    cluster.cut = BTreeSet::from([(3, 1), (3, 2)]);
+    let ticket = start(&mut cluster, 3, increment());
+    let (response, _) = cluster.answer(ticket);
+    assert_eq!((response.result, response.receipt.duplicate), (Ok(Reply::Integer(2)), false));
+    assert_eq!(cluster.count("serial_resends_total"), 1);
+    (0..200).for_each(|_| cluster.tick(10));
+    assert_eq!(cluster.serially(0, Op::Get), Ok(text("2")));
+}
