@@ -37,7 +37,8 @@ pub(super) struct Latency {
 
 impl Default for Latency {
     fn default() -> Self {
-        Self { samples: None, checks_left: 0, ..Self::of_handshake(SAMPLE_MAX_US) }
+        let farthest = Self::of_handshake(SAMPLE_MAX_US);
+        Self { samples: None, checks_left: 0, ..farthest }
     }
 }
 
