@@ -22,7 +22,7 @@ def names_itself(port: int) -> bool:
 @pytest.fixture
 def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     with servers.tidewater_cluster(request.config.getoption("--tidewater"), 3, "--allow-faults") as cluster:
-        cluster.cli("status", "--wait", "in-sync")
+        cluster.cli("status", "--wait", "in-sync", "--timeout", "60s")
         wait_until(lambda: all(map(names_itself, cluster.ports)), "every node names itself")
         yield cluster
 

@@ -19,7 +19,7 @@ def cluster(request):
 
 @contextlib.contextmanager
 def n3_cut_off(cluster):
-    cluster.cli("status", "--wait", "in-sync")
+    cluster.cli("status", "--wait", "in-sync", "--timeout", "60s")
     cluster.cli("faults", "cut", "n3", "n1,n2")
     try:
         yield
