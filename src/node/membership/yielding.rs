@@ -25,6 +25,9 @@ const PASSED_ON_MAX: usize = 32;
 const PASSED_ON_US: u64 = 30_000_000;
 /// With at most this many peers, a node passes a change on at once. With more, that would flood the cluster.
 const FEW_PEERS: usize = 8;
+/// A node passes on at most this many changes between two ticks. Two nodes that are not yet members of each other's view
+/// forget each other's notices, and would otherwise answer each other without end.
+const PASSES_PER_TICK: u8 = 2;
 /// The number of ticks at which a node repeats its own change, in case of packet loss.
 const REPEATS: u8 = 2;
 
@@ -75,6 +78,8 @@ pub(crate) struct Yielding {
     contrary_ticks: u32,
     has_news: bool,
     repeats: u8,
+    /// The changes of other members that this node has learned directly since the last tick.
+    passes: u8,
 }
 
 impl Yielding {
@@ -89,6 +94,7 @@ impl Yielding {
             contrary_ticks: 0,
             has_news: false,
             repeats: 0,
+            passes: 0,
         }
     }
 
@@ -108,7 +114,7 @@ impl Yielding {
         if self.contrary_ticks >= SLOW_TICKS {
             (self.is_slow, self.contrary_ticks) = (!self.is_slow, 0);
         }
-        self.has_news |= self.repeats > 0;
+        self.has_news |= std::mem::take(&mut self.passes) > PASSES_PER_TICK || self.repeats > 0;
         self.repeats = self.repeats.saturating_sub(1);
         self.decide();
     }
@@ -192,7 +198,10 @@ impl Yielding {
         // A wiped node starts with a lower generation, until SWIM has raised it.
         if notice.version > held || is_direct && (notice.version == held || notice.version.0 != held.0) {
             known.notice = notice;
-            self.has_news |= differs && is_direct && self.peers.len() <= FEW_PEERS;
+            if differs && is_direct && self.peers.len() <= FEW_PEERS {
+                self.passes = self.passes.saturating_add(1);
+                self.has_news |= self.passes <= PASSES_PER_TICK;
+            }
         }
     }
 
@@ -275,6 +284,21 @@ mod tests {
             send(&between, &mut far);
             assert_eq!(far.peers[&one.me].notice.yields, condition.is_catching_up);
         }
+    }
+
+    #[test]
+    fn notices_that_are_forgotten_cause_no_flood() {
+        let (stranger, mut own) = (node(1, false, STARTED), node(2, false, SERVING));
+        own.take_news();
+        let mut broadcasts = 0;
+        for _ in 0..100 {
+            send(&stranger, &mut own);
+            own.peers.clear();
+            broadcasts += u8::from(own.take_news());
+        }
+        assert_eq!(broadcasts, PASSES_PER_TICK);
+        own.update(SERVING);
+        assert!(own.take_news(), "the next tick passes on the rest");
     }
 
     #[test]
