@@ -121,7 +121,7 @@ fn an_idle_shard_checks_the_finding_of_another() {
         other.give_up(cluster.nodes[peer].0, 0);
     }
     pass(&mut cluster, 2_000);
-    assert_eq!(cluster.count(ALARMS), 1);
+    assert_eq!(cluster.nodes[0].1.status().stats.get(ALARMS), 1);
 }
 
 #[test]
