@@ -33,6 +33,10 @@ impl Cluster {
 
     /// Wipes the receiver, gives it `writes` writes while its snapshot arrives, and stops when their replay has begun.
     fn refill_under_writes(writes: usize, planted: InjectedBug) -> Self {
+        Self::refill_during(planted, |cluster| cluster.add_members(1_000..1_000 + writes, Consistency::default()))
+    }
+
+    fn refill_during(planted: InjectedBug, write: impl FnOnce(&mut Self)) -> Self {
         let mut cluster = Self { compares_ids: true, ..Self::new() };
         cluster.add_members(0..1_000, Consistency::default());
         cluster.wait(15);
@@ -44,7 +48,7 @@ impl Cluster {
             cluster.tick(10);
         }
         cluster.tick(10);
-        cluster.add_members(1_000..1_000 + writes, Consistency::default());
+        write(&mut cluster);
         // The receiver allocates the dot of the last write itself.
         cluster.cut = [(RECEIVER, 0), (RECEIVER, 1)].into();
         let request = cluster.request("own", put("v"), Consistency::ONE);
@@ -95,6 +99,18 @@ fn a_snapshot_starts_again_after_its_sender_was_down() {
     cluster.wait(8);
     let counters = ["snapshots_started_total", "snapshots_failed_total", "snapshots_installed_total"];
     assert_eq!((counters.map(|name| cluster.count(name)), cluster.rows(RECEIVER)), ([2, 0, 1], 1_000));
+}
+
+#[test]
+fn a_replay_ends_in_sync_if_a_later_page_removes_a_write() {
+    let mut cluster = Cluster::refill_during(InjectedBug::None, |cluster| {
+        cluster.add_members(1_000..3_000, Consistency::default());
+        let members = vec![format!("{:0100}", 1_000).into()];
+        let request = cluster.request("k", Op::SetRemove { members }, Consistency::default());
+        cluster.call(0, request, Terms::default()).0.result.unwrap();
+    });
+    cluster.assert_refilled(3_000);
+    assert_eq!(cluster.nodes[RECEIVER].1.seen(PARTITION), cluster.nodes[0].1.seen(PARTITION));
 }
 
 #[test]

@@ -7,7 +7,8 @@
 //!
 //! Owners in the middle of a full sync are skipped. Rule 1 also skips an owner that has not yet applied everything that
 //! its sync source had at the last page: the owner may lack a row whose removal is still in flight. `convergence`
-//! checks that the removal arrives.
+//! checks that the removal arrives. The same holds for an owner with saved writes that it has yet to replay after a
+//! snapshot: the removal may be in a later page, and nothing reads the copy until then.
 
 use super::super::world::World;
 use super::convergence::essence;
@@ -44,7 +45,8 @@ pub fn alike(world: &World, at: usize, partition: Partition) -> Result<(), Strin
         let is_settled = !shard.is_syncing(partition)
             && !seen.is_empty()
             && world.ghost.is_sure(node, partition)
-            && world.ghost.has_caught_up(node, partition, seen);
+            && world.ghost.has_caught_up(node, partition, seen)
+            && held_dots(world, node, partition).is_some_and(|held| seen.covers(&held));
         is_settled.then_some(seen)
     };
     let Some(seen) = settled(at) else { return Ok(()) };
