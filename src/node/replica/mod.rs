@@ -61,6 +61,7 @@ pub mod sync;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::data::clock::HybridClock;
+use crate::data::context::Context;
 use crate::data::id::{Incarnation, OpId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::op::Key;
@@ -146,6 +147,9 @@ pub struct Replica {
     /// For each partition, the monotonic time at which a serial write last arrived without its operation ID. `None` stands for
     /// some time since `now_us`.
     serial_id_gaps: BTreeMap<Partition, Option<u64>>,
+    /// For each partition, a superset of the dots of the counter rows that this replica has dropped. It is unknown from a full
+    /// sync until the next garbage collection.
+    collected_within: BTreeMap<Partition, Context>,
     /// The total number of log entries in all loaded partitions.
     pub log_entries: u64,
     log_size: LogSize,
@@ -195,6 +199,7 @@ impl Replica {
             due: BTreeSet::new(),
             resets: BTreeMap::new(),
             id_gaps: BTreeMap::new(),
+            collected_within: BTreeMap::new(),
             serial_id_gaps: BTreeMap::new(),
             log_entries: 0,
             log_size: LogSize::new(partitions),

@@ -135,6 +135,7 @@ impl Replica {
             let (state, log_bytes) = self.load(overlay, partition, LogPart::Recent)?;
             self.log_size.add(partition, log_bytes);
             self.log_entries += state.log_entries;
+            self.collected_within.insert(partition, state.seen.clone());
             self.partitions[at] = Some(Box::new(state));
         }
         Ok(self.partitions[at].as_mut().expect("loaded just above"))

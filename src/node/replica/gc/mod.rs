@@ -253,6 +253,12 @@ impl Replica {
         position: &mut Position,
         names: bool,
     ) -> Result<Collected, StoreError> {
+        let mut within = match self.collected_within.remove(&partition) {
+            Some(within) => within,
+            None => self.state(overlay, partition)?.seen.clone(),
+        };
+        within.join(&cut.target);
+        self.collected_within.insert(partition, within);
         let mut collected = Collected::default();
         if position.closing.is_some() {
             self.continue_closing(overlay, now, partition, cut, position, &mut collected)?;
@@ -713,6 +719,29 @@ mod tests {
             let held = get_row(&overlay, &row_key(&key_prefix(P, &Key::new("k")), &path)).unwrap();
             assert_eq!(held.is_some(), stands, "{ms}");
         }
+    }
+
+    #[test]
+    fn a_peer_that_lacks_only_a_repeated_reset_needs_no_full_sync() {
+        let store = MemoryStore::default();
+        let mut overlay = Overlay::new(&store as &dyn Storage);
+        let mut replica = Replica::new(Incarnation(1), 1, Objects::new(0, 0));
+        let path = Path::tally(None, Generation(0), Incarnation(1));
+        let (total, now) = (Decimal::from_integer(1), after(3 * replica.op_id_window_ms));
+        let added = put(&mut replica, &mut overlay, after(0), &path, |_| Put::Tally { run: 0, total, added: None });
+        let old_disk = cut(&replica, now).target;
+        let reset = |_| Put::Floor { upto: added.counter, total };
+        put(&mut replica, &mut overlay, after(0), &path, reset);
+        let bounds = cut(&replica, now);
+        let repeated = put(&mut replica, &mut overlay, after(0), &path, reset);
+        collect_all(&mut replica, &mut overlay, now, &bounds, Position::default());
+        assert!(get_row(&overlay, &row_key(&key_prefix(P, &Key::new("k")), &path)).unwrap().is_none());
+
+        let page = replica.log_page(&overlay, P, &bounds.target, 1 << 20, usize::MAX).unwrap();
+        assert!(!page.trimmed);
+        assert_eq!(page.entries.iter().map(|entry| entry.dot).collect::<Vec<_>>(), [repeated]);
+        let page = replica.log_page(&overlay, P, &old_disk, 1 << 20, usize::MAX).unwrap();
+        assert!(page.trimmed, "a peer without the first reset would keep the increment");
     }
 
     #[test]

@@ -121,6 +121,7 @@ impl Replica {
         let trimmed = have.lacks(&state.log_start) > 0;
         let lacking = have.lacks(&state.seen);
         let missing: Vec<Interval> = have.missing(&state.seen).collect();
+        let has_collected = self.collected_within.get(&partition).is_some_and(|within| have.covers(within));
         let mut page = LogPage { trimmed, ..LogPage::default() };
         let mut included = BTreeSet::new();
         let mut removers = None;
@@ -164,6 +165,8 @@ impl Replica {
                     let mut one = log_row_from(&mut read_once, partition, dot, entry)?;
                     if was_collected(&one)
                         && self.planted != InjectedBug::DroppedRowsServed
+                        // The peer has applied the row that superseded this write, such as an equal reset baseline.
+                        && !(has_collected && lacks_only_counters(&one))
                         && !has_later_tally(overlay, partition, &one, have)?
                     {
                         return Ok(LogPage { trimmed: true, ..LogPage::default() });
@@ -474,6 +477,15 @@ fn was_collected(entry: &LogRow) -> bool {
     entry.puts && entry.rows.iter().any(|(path, row)| row.is_none() && is_never_removed_by_dot(path.component))
 }
 
+/// Returns true if every missing row of the entry is a counter row. Those have no timestamp, so the GC watermark does not keep
+/// them until all owners have the writes that they have superseded.
+fn lacks_only_counters(entry: &LogRow) -> bool {
+    entry
+        .rows
+        .iter()
+        .all(|(path, row)| row.is_some() || matches!(path.component, Component::Counter | Component::FieldCounter))
+}
+
 /// Returns true if every garbage-collected row of the entry is a tally (one node's sum of its own increments) and the
 /// peer, whose causal context is `have`, has a later version of each. A later tally includes the earlier one, so the
 /// peer only missed a message and needs no full sync.
@@ -484,10 +496,9 @@ fn has_later_tally(
     have: &Context,
 ) -> Result<bool, StoreError> {
     let dropped: Vec<&Path> = entry.rows.iter().filter(|(_, row)| row.is_none()).map(|(path, _)| path).collect();
-    let counts = |path: &&Path| matches!(path.component, Component::Counter | Component::FieldCounter);
     let Dot { incarnation, counter } = entry.dot;
     let last = have.greatest(incarnation);
-    if !dropped.iter().all(counts) || last <= counter {
+    if !lacks_only_counters(entry) || last <= counter {
         return Ok(false);
     }
     let from = log_key(partition, Dot { incarnation, counter: counter + 1 });

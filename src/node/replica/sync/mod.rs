@@ -396,6 +396,8 @@ impl Replica {
         bytes_max: usize,
     ) -> Result<Option<Bytes>, StoreError> {
         let mine = self.state(overlay, partition)?.knowledge();
+        // The merge also drops the rows that the peer has garbage-collected.
+        self.collected_within.remove(&partition);
         let start = partition.0.to_be_bytes();
         let behind = |at: &Bytes| [&at[..], &[0]].concat();
         let from = after.map_or_else(|| start.to_vec(), behind);
