@@ -163,10 +163,11 @@ impl Replica {
                 let mut queue = if included.insert(dot) { vec![(dot, entry)] } else { Vec::new() };
                 while let Some((dot, entry)) = queue.pop() {
                     let mut one = log_row_from(&mut read_once, partition, dot, entry)?;
+                    // The peer has applied the row that superseded this write, such as an equal reset baseline.
+                    let has_successor = has_collected && lacks_only_counters(&one);
                     if was_collected(&one)
                         && self.planted != InjectedBug::DroppedRowsServed
-                        // The peer has applied the row that superseded this write, such as an equal reset baseline.
-                        && !(has_collected && lacks_only_counters(&one))
+                        && !has_successor
                         && !has_later_tally(overlay, partition, &one, have)?
                     {
                         return Ok(LogPage { trimmed: true, ..LogPage::default() });
