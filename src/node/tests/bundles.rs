@@ -381,6 +381,20 @@ fn a_queued_transaction_keeps_its_bundle_and_its_confirmation_during_a_long_wait
 }
 
 #[test]
+fn only_a_command_of_the_holder_renews_a_lock() {
+    for is_holder in [false, true] {
+        let mut cluster = Cluster::new();
+        assert_eq!(cluster.lock_firmly(1, "k"), Ok(Reply::Bool(true)));
+        (0..6).for_each(|_| cluster.tick(100));
+        let action = if is_holder { Action::Run(cluster.lock_id(1)) } else { Action::Visit { wait_us: 1 } };
+        cluster.act_and_wait("k", action).unwrap();
+        (0..6).for_each(|_| cluster.tick(100));
+        let lock = Action::Lock { unit: 2, claim: Claim::Firm, waited_us: 0, wait_us: 50_000 };
+        assert_eq!(cluster.act_and_wait("k", lock), Ok(if is_holder { Reply::Integer(1) } else { Reply::Bool(true) }));
+    }
+}
+
+#[test]
 fn a_lock_without_a_wait_leaves_a_queue_open() {
     let mut cluster = Cluster::of(&["z"; 4], 1);
     cluster.queue_for_key(1);

@@ -255,7 +255,8 @@ impl UnitLocks {
         if let Some(lock) = self.keys.get_mut(key).filter(|_| has_started) {
             lock.running = lock.running.saturating_sub(1);
             // A command that has outlived its lease, as in a stall of this node, does not show that its unit is alive.
-            if !lock.is_reserved() && now_us < running.lease.ends_us {
+            // Nor does a request that has passed the lock without holding it, like a scan's read.
+            if !lock.is_reserved() && running.lock_id().is_some() && now_us < running.lease.ends_us {
                 lock.active_us = now_us;
             }
             self.schedule(key, Some(now_us));
