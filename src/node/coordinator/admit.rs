@@ -129,8 +129,10 @@ impl Coordinator {
             }
         }
         cx.replica.began_ms.get_or_insert(cx.now.wall_ms);
-        let started_us =
-            if let Attachment::AfterRound(after) = &attachment { after.started_us } else { cx.now.mono_us };
+        let (started_us, epoch) = match &attachment {
+            Attachment::AfterRound(after) => (after.started_us, after.epoch),
+            _ => (cx.now.mono_us, cx.view.epoch()),
+        };
         let ((mut decoded, action), invalid) = match Decoded::open(&request.op) {
             Ok(opened) => (opened, None),
             Err(error) => (Default::default(), Some(error)),
@@ -184,6 +186,7 @@ impl Coordinator {
         }
         let bounded = bounds.map(|bounds| Bounded::new(bounds, undecided));
         let mut running = InFlightRequest::new(cx, (origin, partition, started_us), request, (decoded, action), needs);
+        running.epoch = epoch;
         (running.abandoned_us, running.lease) = (abandoned_us, lease);
         (running.earlier, running.confirmation) = (earlier, confirmation);
         (running.bounded, running.undecided) = (bounded, undecided);

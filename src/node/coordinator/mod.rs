@@ -243,7 +243,9 @@ impl Coordinator {
 
     /// Returns true if a request that was admitted before the cluster configuration reached `epoch` is still in flight.
     pub(crate) fn has_requests_before(&self, epoch: u64) -> bool {
-        self.whole_requests().any(|running| running.epoch < epoch) || self.light_writes.has_any_before(epoch)
+        self.whole_requests().any(|running| running.epoch < epoch)
+            || self.light_writes.has_any_before(epoch)
+            || self.rounds.has_any_before(epoch)
     }
 
     /// Returns the ticket and key of each request in flight for a client of this node.

@@ -35,6 +35,7 @@ pub(super) struct LightRead {
 pub(crate) struct AfterRound {
     pub(in crate::node::coordinator) confirmation: Confirmation,
     pub(in crate::node::coordinator) started_us: u64,
+    pub(in crate::node::coordinator) epoch: u64,
 }
 
 impl Coordinator {
@@ -124,7 +125,8 @@ impl Coordinator {
                 Confirmation::Refused
             };
             // The read need not wait for a serial write that this owner has accepted after the read's arrival.
-            let after = Attachment::AfterRound(AfterRound { confirmation, started_us: read.started_us });
+            let after =
+                Attachment::AfterRound(AfterRound { confirmation, started_us: read.started_us, epoch: round.epoch });
             self.start(cx, read.origin, read.request, after, None)?;
         }
         Ok(())

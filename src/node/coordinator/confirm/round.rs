@@ -233,6 +233,11 @@ impl Rounds {
         self.timers.first().map(|(at_us, _)| *at_us)
     }
 
+    /// Returns true if a round that began before `epoch` has not ended.
+    pub fn has_any_before(&self, epoch: u64) -> bool {
+        self.all().any(|round| round.epoch < epoch)
+    }
+
     /// Reports the peers that the rounds which were sent by `until_us` still await.
     pub fn expect_answers(&self, health: &mut Health, until_us: u64) {
         for round in self.sent.values().filter(|round| round.asked_us <= until_us) {
@@ -474,6 +479,13 @@ impl Coordinator {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_round_belongs_to_the_epoch_in_which_it_began() {
+        let mut rounds = Rounds::default();
+        rounds.sent.insert(1, Round { epoch: 3, ..Round::default() });
+        assert!(rounds.has_any_before(4) && !rounds.has_any_before(3));
+    }
 
     #[test]
     fn a_round_does_not_await_a_peer_that_fails_before_the_question_is_sent() {
