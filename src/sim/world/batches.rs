@@ -15,6 +15,9 @@ use crate::sim::check::answers::Facts;
 use crate::sim::disk::Broken;
 use crate::storage::{Batch, Storage, StoreError};
 
+/// The time between the end of a shortened timeout and the moment at which its reply is overdue.
+const REPLY_US: u64 = 1_000;
+
 /// A batch that is ready to be committed.
 pub(super) struct Prepared {
     pub batch: Batch,
@@ -71,7 +74,8 @@ impl World {
 
     fn run_foreground(&mut self, at: usize, lane: usize) {
         let inbox = &mut self.nodes[at].lanes[lane].inbox;
-        let inputs: Vec<Input> = inbox.drain(..inbox.len().min(INPUTS_MAX)).collect();
+        let mut inputs: Vec<Input> = inbox.drain(..inbox.len().min(INPUTS_MAX)).collect();
+        self.deduct_queue_time(at, &mut inputs);
         self.begin_batch(at, lane);
         self.pass_leases(at, lane, &inputs);
         let (facts, admitted) = self.check_inputs((at, lane), &inputs);
@@ -91,6 +95,19 @@ impl World {
                 self.commit(at, lane, prepared, false).into_iter().for_each(|out| self.conclude(at, lane, out))
             }
             Err(error) => self.fail(at, &error),
+        }
+    }
+
+    /// Shortens the timeout of each request that has waited in the inbox for longer than the `deadlines` checker allows
+    /// for. The host also counts queue time against a timeout.
+    fn deduct_queue_time(&self, at: usize, inputs: &mut [Input]) {
+        for input in inputs {
+            if let Input::Request(call) = input
+                && let Some(due_us) = self.nodes[at].pending_requests.get(&call.ticket)
+            {
+                let left_us = due_us.saturating_sub(self.now_us + REPLY_US).max(1);
+                call.request.timeout_us = call.request.timeout_us.min(left_us);
+            }
         }
     }
 
