@@ -42,3 +42,24 @@ fn a_node_that_a_fallback_level_lets_serve_offers_itself() {
     assert_eq!(resp.line("SENTINEL get-master-addr-by-name mymaster"), format!("[127.0.0.1, {port}]"));
     assert_eq!(resp.line("SADD cart:ada milk"), ":1");
 }
+
+#[test]
+fn a_node_with_a_fallback_level_refers_a_refused_client_to_the_other_side() {
+    let cluster = Cluster::start_with_faults("");
+    cluster.operate("policy add --prefix cart: --fallback one");
+    cluster.operate("faults cut n1 n2,n3 --for 120s");
+    let (mut discovery, port) = (cluster.resp(1), cluster.port(1));
+    until("n1 sees its peers as down", || discovery.line("CLUSTER NODES").matches(",fail").count() == 2);
+    let mut client = cluster.resp(1).after("CLIENT SETINFO LIB-NAME some-library");
+    for number in 0..16 {
+        assert_eq!(client.line(&format!("SADD cart:{number} milk")), ":1");
+    }
+    until("n1 closes the connection", || client.line("SET order 1") == "(end)");
+
+    let (slot, map) = (discovery.line("CLUSTER KEYSLOT order"), discovery.line("CLUSTER SLOTS"));
+    let is_master = |node| map.contains(&format!("[{slot}, {slot}, [127.0.0.1, :{},", cluster.port(node)));
+    assert!(is_master(2) || is_master(3), "{map}");
+    assert_eq!(map.matches(&format!("[127.0.0.1, :{port},")).count(), 2, "n1 keeps the other slots: {map}");
+    assert_eq!(discovery.line("SENTINEL get-master-addr-by-name mymaster"), "(nil)");
+    assert_eq!(discovery.line("SENTINEL get-master-addr-by-name mymaster"), format!("[127.0.0.1, {port}]"));
+}

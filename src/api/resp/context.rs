@@ -12,6 +12,7 @@ use tokio::sync::Semaphore;
 use super::client_state::{Client, Session};
 use super::cluster::failover::CutOffCache;
 use super::cluster::node_info::NodeInfo;
+use super::cluster::referral::Referrals;
 use super::flags::{ADMIN, BLOCKING, FAST, FLAG_NAMES, Flags, MOVABLE, READ, WRITE};
 use super::keys::keyspace::KeyCounter;
 use super::limits::memory::{self, ClientMemory};
@@ -161,6 +162,9 @@ pub struct Server {
     cut_off: CutOffCache,
     /// True once a client has used this node as a Sentinel.
     pub(super) has_sentinel_clients: AtomicBool,
+    /// True once this node has named itself in a slot map while it was cut off.
+    pub(super) has_kept_slots: AtomicBool,
+    pub(super) referrals: Referrals,
     pub(super) scripts: Scripts,
     pub(super) broker: Arc<Broker>,
     /// Each blocking command holds a permit per key.
@@ -203,6 +207,8 @@ impl Server {
             settings,
             cut_off: CutOffCache::default(),
             has_sentinel_clients: AtomicBool::new(false),
+            has_kept_slots: AtomicBool::new(false),
+            referrals: Referrals::default(),
             scripts: Scripts::new(settings.units, memory),
             broker: Arc::default(),
             awaited_keys: Arc::new(Semaphore::new(AWAITED_KEYS_MAX as usize)),

@@ -48,14 +48,14 @@ pub(in crate::api::resp) fn is_cut_off(node: &dyn NodeInfo, consistency: &Consis
 }
 
 /// Returns true if the node does not offer itself to clients: it is cut off at `consistency` and at every fallback level.
-/// A node that can still serve some keys may be the only survivor.
+/// A node that can still serve some keys may be the only survivor, and moves only the clients that it refuses (`referral`).
 pub(in crate::api::resp) fn sends_clients_away(node: &dyn NodeInfo, consistency: &Consistency) -> bool {
     let is_cut_off_at = |level| is_cut_off(node, &consistency.lowered(level, node.layout().0.replicas));
     is_cut_off(node, consistency) && node.fallback_levels().into_iter().all(is_cut_off_at)
 }
 
 /// Returns one flag per member: true for each unreachable peer, or for every peer if this node is misconfigured.
-fn other_side(node: &dyn NodeInfo) -> Vec<bool> {
+pub(in crate::api::resp) fn other_side(node: &dyn NodeInfo) -> Vec<bool> {
     let (layout, up) = node.layout();
     let is_misconfigured = node.is_misconfigured();
     layout.members.iter().zip(up).map(|(member, up)| member.id != node.me() && (is_misconfigured || !up)).collect()
@@ -190,7 +190,9 @@ impl ClusterClient {
 
     /// Records that the cut-off node rejected a command. Returns true if the connection should be closed in place of
     /// the error, which makes the client reload its slot map and retry on another node.
-    pub fn record_rejection(&mut self, node: &dyn NodeInfo, client: &Client) -> bool {
+    ///
+    /// `has_kept_slots` is true if the node has named itself in a slot map while it was cut off.
+    pub fn record_rejection(&mut self, node: &dyn NodeInfo, client: &Client, has_kept_slots: bool) -> bool {
         let now_ms = node.wall_ms();
         let rejected_since_ms = *self.rejected_since_ms.get_or_insert(now_ms);
         let is_old = |since_ms: u64| now_ms.saturating_sub(since_ms) >= QUIET_MS;
@@ -202,7 +204,7 @@ impl ClusterClient {
             // A map loaded while the first owner was down names the second. That is weaker evidence, so the client
             // first gets the real error for a while.
             Some(1) => is_old(rejected_since_ms),
-            Some(_) => client.reads_replicas.load(Ordering::Relaxed),
+            Some(_) => client.reads_replicas.load(Ordering::Relaxed) || has_kept_slots && is_old(rejected_since_ms),
             None => false,
         }
     }

@@ -8,6 +8,7 @@
 //! scan only masters, and would skip a node that they first saw listed as a replica.
 
 use std::fmt::Write;
+use std::sync::atomic::Ordering;
 
 use super::prelude::*;
 use crate::api::resp::cluster::failover;
@@ -64,14 +65,58 @@ fn ranges(facts: &dyn NodeInfo, up: &[bool]) -> Vec<Range> {
     ranges
 }
 
+/// Returns `ranges` with the single slot of `referred` reassigned.
+fn reassign(ranges: Vec<Range>, referred: &Range) -> Vec<Range> {
+    let (slot, mut result) = (referred.from, Vec::new());
+    for range in ranges {
+        if range.from < slot {
+            result.push(Range { to: range.to.min(slot - 1), ..range.clone() });
+        }
+        if (range.from..=range.to).contains(&slot) {
+            result.push(referred.clone());
+        }
+        if range.to > slot {
+            result.push(Range { from: range.from.max(slot + 1), ..range });
+        }
+    }
+    result
+}
+
+/// Returns the slot that a cut-off node with fallback levels assigns to an unreachable member for this client (see
+/// `referral`), and records that the node keeps the other slots.
+fn refer(call: &Call<'_>, facts: &dyn NodeInfo) -> Option<Range> {
+    let consistency = &call.session.consistency;
+    if !failover::is_cut_off(facts, consistency) || failover::sends_clients_away(facts, consistency) {
+        return None;
+    }
+    call.server.has_kept_slots.store(true, Ordering::Relaxed);
+    let slot = u32::from(call.server.referrals.slot(&call.session.client, facts.wall_ms())?);
+    let master = ranges(facts, &failover::other_side(facts)).iter().find(|range| range.to >= slot)?.master;
+    Some(Range { from: slot, to: slot, master, replicas: Vec::new() })
+}
+
+/// The slot map for one client.
+struct SlotMap {
+    ranges: Vec<Range>,
+    /// For each member, whether the map offers it.
+    up: Vec<bool>,
+}
+
 fn cluster(call: &mut Call<'_>) -> Result<Plan, Refusal> {
-    let describe = |build: &dyn Fn(&dyn NodeInfo, &[bool]) -> Frame| {
+    let describe = |build: &dyn Fn(&dyn NodeInfo, SlotMap) -> Frame| {
         let placement = Placement::of(call.facts);
         let up = failover::advertised_liveness(&placement, &call.session.consistency);
-        match call.server.settings.cluster_port_offset {
-            0 => build(&placement, &up),
-            offset => build(&placement.with_masters_only(&up).with_port_offset(offset), &up),
+        let referred = refer(call, &placement);
+        let placement = match call.server.settings.cluster_port_offset {
+            0 => placement,
+            offset => placement.with_masters_only(&up).with_port_offset(offset),
+        };
+        let mut map = SlotMap { ranges: ranges(&placement, &up), up };
+        if let Some(referred) = referred {
+            map.ranges = reassign(map.ranges, &referred);
+            map.up[referred.master] = true;
         }
+        build(&placement, map)
     };
     let frame = match (word(&call.arguments[1]).as_str(), &call.arguments[2..]) {
         ("SLOTS", []) => describe(&slots),
@@ -82,7 +127,7 @@ fn cluster(call: &mut Call<'_>) -> Result<Plan, Refusal> {
             if call.session.client.texts().library.is_empty() {
                 call.session.client.scan_own_slots();
             }
-            describe(&|facts, advertised| Frame::Verbatim(nodes(facts, advertised)))
+            describe(&|facts, map: SlotMap| Frame::Verbatim(nodes(facts, &map.ranges)))
         }
         ("INFO", []) => {
             let placement = Placement::of(call.facts);
@@ -120,7 +165,7 @@ fn cluster(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     Ok(Plan::Now(frame))
 }
 
-fn slots(facts: &dyn NodeInfo, up: &[bool]) -> Frame {
+fn slots(facts: &dyn NodeInfo, map: SlotMap) -> Frame {
     let (layout, _) = facts.layout();
     let describe = |at: &usize| {
         let member = &layout.members[*at];
@@ -137,14 +182,14 @@ fn slots(facts: &dyn NodeInfo, up: &[bool]) -> Frame {
         entry.extend(std::iter::once(&range.master).chain(&range.replicas).map(describe));
         Frame::Array(entry)
     };
-    Frame::Array(ranges(facts, up).into_iter().map(range).collect())
+    Frame::Array(map.ranges.into_iter().map(range).collect())
 }
 
 /// Builds the `CLUSTER SHARDS` reply, with one shard per distinct combination of master and replicas.
-fn shards(facts: &dyn NodeInfo, up: &[bool]) -> Frame {
+fn shards(facts: &dyn NodeInfo, SlotMap { ranges, up }: SlotMap) -> Frame {
     let (layout, _) = facts.layout();
     let mut shards: Vec<(usize, Vec<usize>, Vec<Frame>)> = Vec::new();
-    for Range { from, to, master, replicas } in ranges(facts, up) {
+    for Range { from, to, master, replicas } in ranges {
         let ends = [Frame::Integer(i64::from(from)), Frame::Integer(i64::from(to))];
         match shards.iter_mut().find(|(of, with, _)| *of == master && *with == replicas) {
             Some((_, _, slots)) => slots.extend(ends),
@@ -173,11 +218,10 @@ fn shards(facts: &dyn NodeInfo, up: &[bool]) -> Frame {
     Frame::Array(shards.collect())
 }
 
-/// Builds the `CLUSTER NODES` reply, which lists every node as a master. Slots are assigned as if the members marked in
-/// `advertised` were up, but the `fail` flags show which members this node really considers down.
-fn nodes(facts: &dyn NodeInfo, advertised: &[bool]) -> String {
+/// Builds the `CLUSTER NODES` reply, which lists every node as a master. Whichever members `ranges` names,
+/// the `fail` flags show which members this node really considers down.
+fn nodes(facts: &dyn NodeInfo, ranges: &[Range]) -> String {
     let (layout, up) = facts.layout();
-    let ranges = ranges(facts, advertised);
     let mut out = String::new();
     for (at, member) in layout.members.iter().enumerate() {
         let (host, port) = address(member);
@@ -236,6 +280,15 @@ mod tests {
             }
             assert_eq!(first_slot(partitions, partitions), SLOTS);
         }
+    }
+
+    #[test]
+    fn a_reassigned_slot_leaves_no_gap_or_overlap() {
+        let range = |from, to, master| Range { from, to, master, replicas: Vec::new() };
+        let refer_slot = |slot| reassign(vec![range(0, 4, 0), range(5, 9, 1)], &range(slot, slot, 2));
+        assert_eq!(refer_slot(0), [range(0, 0, 2), range(1, 4, 0), range(5, 9, 1)]);
+        assert_eq!(refer_slot(4), [range(0, 3, 0), range(4, 4, 2), range(5, 9, 1)]);
+        assert_eq!(refer_slot(7), [range(0, 4, 0), range(5, 6, 1), range(7, 7, 2), range(8, 9, 1)]);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::cluster::node_id;
 use super::prelude::*;
-use crate::api::resp::cluster::failover::sends_clients_away;
+use crate::api::resp::cluster::failover::{is_cut_off, sends_clients_away};
 use crate::api::resp::cluster::node_info::NodeInfo;
 use crate::api::resp::cluster::placement::{Placement, address};
 use crate::ring::layout::Member;
@@ -28,12 +28,12 @@ fn role(_: &mut Call<'_>) -> Result<Plan, Refusal> {
 
 fn sentinel(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let frame = match (word(&call.arguments[1]).as_str(), &call.arguments[2..]) {
-        ("GET-MASTER-ADDR-BY-NAME", [_]) => Service::discover(call).master_address(),
+        ("GET-MASTER-ADDR-BY-NAME", [_]) => Service::seek_master(call).master_address(),
         ("MASTERS", []) => {
-            Frame::Array(Vec::from_iter(Service::discover(call).master_entry(Bytes::from_static(SERVICE))))
+            Frame::Array(Vec::from_iter(Service::seek_master(call).master_entry(Bytes::from_static(SERVICE))))
         }
         ("MASTER", [name]) => {
-            Service::discover(call).master_entry(name.clone()).ok_or("ERR No such master with that name")?
+            Service::seek_master(call).master_entry(name.clone()).ok_or("ERR No such master with that name")?
         }
         ("SENTINELS", [_]) => Service::discover(call).sentinel_entries(),
         ("REPLICAS" | "SLAVES", [_]) => Service::discover(call).replica_entries(),
@@ -83,7 +83,7 @@ impl Service {
         call.server.has_sentinel_clients.store(true, Ordering::Relaxed);
         let placement = Placement::of(call.facts);
         let (layout, up) = placement.layout();
-        let is_cut_off = sends_clients_away(&placement, &call.session.consistency);
+        let sends_away = sends_clients_away(&placement, &call.session.consistency);
         let is_stopping = call.server.node().is_some_and(|node| node.is_draining() || node.failure().is_some());
         let view = call.server.node().map(|node| node.as_member().view());
         let describe = |(member, is_up): (&Member, bool)| {
@@ -92,13 +92,26 @@ impl Service {
             if host.is_empty() {
                 host = host_of(if is_me { &call.session.client.local } else { &member.quic });
             }
-            let is_unfit = is_cut_off || is_me && is_stopping;
+            let is_unfit = sends_away || is_me && is_stopping;
             let yields = view.as_ref().is_some_and(|view| view.yields(member.id));
             Instance { id: node_id(member.id), host, port, is_me, can_serve: is_up && !is_unfit, yields }
         };
         let mut instances: Vec<Instance> = layout.members.iter().zip(up).map(describe).collect();
         instances.sort_by_key(|instance| (!instance.can_serve, instance.yields, !instance.is_me));
         Self(instances)
+    }
+
+    /// Like [`Self::discover`], but names no master to a client that this cut-off node has just disconnected.
+    fn seek_master(call: &Call<'_>) -> Self {
+        let mut service = Self::discover(call);
+        if call.server.referrals.take_disconnect(&call.session.client, call.facts.wall_ms())
+            && is_cut_off(&Placement::of(call.facts), &call.session.consistency)
+        {
+            for instance in &mut service.0 {
+                instance.can_serve = false;
+            }
+        }
+        service
     }
 
     fn master_address(&self) -> Frame {

@@ -144,7 +144,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             let is_unavailable = answer.as_ref().is_err_and(failover::is_unavailable);
             has_written |= mutation && !is_unavailable;
             let forbids_resend = answer.is_err() && self.pipeline.forbids_resend(ticket);
-            if is_unavailable && !has_written && !forbids_resend && self.should_fail_over(backend) {
+            let fails_over = is_unavailable && !has_written && !forbids_resend && self.should_fail_over(backend);
+            if is_unavailable && self.server.is_cut_off(backend) {
+                self.server.referrals.record(&self.session.client, style.slot, fails_over, backend.wall_ms());
+            }
+            if fails_over {
                 tracing::debug!(
                     peer = self.session.client.peer,
                     "closing a cluster client's connection: node is cut off"
@@ -181,12 +185,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         // A Sentinel client seeks a master only when it connects, and nothing marks its connections to that master.
         let may_rediscover =
             self.server.has_sentinel_clients.load(Ordering::Relaxed) && self.cluster_client.is_quiet(backend.wall_ms());
+        let has_kept_slots = self.server.has_kept_slots.load(Ordering::Relaxed);
         !self.server.settings.retry_prefixes
             && self.queue.is_empty()
             && self.overflow.is_none()
             && (self.session.consistency, self.session.timeout_ms) == (defaults.consistency, defaults.timeout_ms)
             && !self.session.client.state.guarantees.would_be_lost()
             && self.server.is_cut_off(backend)
-            && (may_rediscover || self.cluster_client.record_rejection(backend, &self.session.client))
+            && (may_rediscover || self.cluster_client.record_rejection(backend, &self.session.client, has_kept_slots))
     }
 }
