@@ -6,8 +6,13 @@ use super::{Coordinator, RequestContext};
 use crate::data::consistency::Ack;
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Outcome, RequestError};
+use crate::node::lane::NOT_SENT;
 use crate::ring::view::View;
 use crate::wire::message::Refusal;
+
+/// Parts of the refusals that send a first-owner command to the next owner. Nodes match on them: never change those refusals.
+const NOT_COORDINATING: [&str; 5] =
+    ["the node is starting", "the node is shutting down", "disk is nearly full", "the sender is fenced", NOT_SENT];
 
 impl Coordinator {
     pub(super) fn unavailable(
@@ -57,6 +62,13 @@ pub(crate) fn rejected_elsewhere(unresponsive: &str) -> RequestError {
 /// Returns the error for a write that this node, which is not an owner, has no capacity to store as a hint.
 pub(super) fn hints_full() -> RequestError {
     RequestError::Overloaded("no room for another hint".into())
+}
+
+/// Returns true for the refusal of an owner that still coordinates other commands, beside which the next owner would be a second
+/// coordinator. That is every `OVERLOADED`, unless its text shows that the node runs no such command for this sender.
+pub(super) fn is_from_busy_owner(error: &RequestError) -> bool {
+    let RequestError::Overloaded(cause) = error else { return false };
+    *error != hints_full() && !NOT_COORDINATING.iter().any(|text| cause.contains(text))
 }
 
 pub(super) fn timeout(
@@ -134,6 +146,15 @@ pub(super) fn effect_lost() -> RequestError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::lane::{DISK_LOW, EXPIRED};
+
+    #[test]
+    fn an_owner_that_refuses_under_load_still_coordinates() {
+        let is_busy = |cause: &str| is_from_busy_owner(&Refusal::Busy { cause: cause.into() }.error("n1"));
+        assert_eq!([EXPIRED, DISK_LOW, NOT_SENT].map(is_busy), [true, false, false]);
+        assert!(is_from_busy_owner(&RequestError::lease_ended()));
+        assert!(!is_from_busy_owner(&RequestError::Stopping { node: "n1".into() }));
+    }
 
     #[test]
     fn a_quorum_error_gives_the_refusal_and_the_other_missing_replicas() {

@@ -1,8 +1,8 @@
 //! Forwards a request to an owner of its key, and to the next owner if that one does not reply.
 
-use super::admit::{check_op_id, is_at_limit};
+use super::admit::check_op_id;
 use super::confirm::bounds::holders;
-use super::errors::{in_doubt, removals_lost};
+use super::errors::{in_doubt, is_from_busy_owner, removals_lost};
 use super::forwarding::has_leases;
 use super::node_set::NodeSet;
 use super::request::{InFlightRequest, Stage};
@@ -260,7 +260,7 @@ impl Coordinator {
                 | RequestError::Overloaded(_))
         );
         // The next owner would be a second coordinator beside a busy first owner.
-        let again = again && !(running.attempt.is_bound() && response.result.as_ref().is_err_and(is_at_limit));
+        let again = again && !(running.attempt.is_bound() && response.result.as_ref().is_err_and(is_from_busy_owner));
         // If the operation ID is valid by this node's clock, the owner's clock is ahead, and another owner may accept
         // it.
         let again = again

@@ -24,8 +24,10 @@ use crate::wire::bundle::{Decline, Turn};
 
 /// The interval of a predecessor's reports, and of the checks of a command that waits.
 pub(super) const POLL_MS: u64 = 5;
-/// A predecessor stops reporting after this long even if a key is still in use.
-const SUCCESSION_US_MAX: u64 = 10_000_000;
+/// After this long, a predecessor fails the transactions and scripts that still hold their keys.
+const UNITS_US_MAX: u64 = 10_000_000;
+/// A predecessor stops reporting after this long even if a key is still in use. The margin lets a failed unit's last command end.
+const SUCCESSION_US_MAX: u64 = UNITS_US_MAX + 2_000_000;
 /// A predecessor sends commands back for this long after its last report.
 const SENDS_BACK_US: u64 = 1_500_000;
 /// With more keys in use, a report covers its whole partition.
@@ -168,7 +170,8 @@ impl Coordinator {
         let mut in_use: BTreeMap<Partition, BTreeSet<u64>> = BTreeMap::new();
         for running in self.whole_requests().filter(|running| !matches!(running.stage, Stage::Forwarded { .. })) {
             let may_write = !running.needs.is_read() || running.unit.action.is_some();
-            if may_write && (running.started_us <= self.successions.changed_us || running.unit.part != Part::None) {
+            let is_in_unit = running.unit.part != Part::None || running.unit.has_started && running.lock_id().is_some();
+            if may_write && (running.started_us <= self.successions.changed_us || is_in_unit) {
                 in_use.entry(running.partition).or_default().extend(hashes(running));
             }
         }
@@ -183,6 +186,11 @@ impl Coordinator {
                 successor.until_us = now_us + SENDS_BACK_US;
                 let lasts = now_us < successor.since_us + SUCCESSION_US_MAX && cx.view.is_up(node);
                 used = in_use.get(&partition).filter(|_| lasts);
+                let is_overdue = now_us >= successor.since_us + UNITS_US_MAX;
+                if is_overdue && cx.view.is_up(node) && !self.is_replaced(cx, node) {
+                    // A recent lock belongs to a unit for which this node still comes first, as at `LocalQuorum`.
+                    self.units.revoke(cx, partition, UNITS_US_MAX / 2);
+                }
             }
             let keys: Vec<u64> = used.into_iter().flatten().copied().collect();
             self.send_keys_in_use(cx, (partition, node), (keys.len() <= KEYS_MAX).then_some(keys));

@@ -34,6 +34,7 @@ use parked::Parked;
 
 pub(crate) const EXPIRED: &str = "the request expired or was cancelled in the queue; it was not executed";
 pub(super) const DISK_LOW: &str = "the disk is nearly full: free some space";
+pub(super) const NOT_SENT: &str = "the request was not sent";
 /// The most messages, and the most replies, for which a lane keeps memory between its batches.
 const SPARE_ITEMS_MAX: usize = 1_024;
 
@@ -129,6 +130,7 @@ impl Lane {
         if message.forward_ticket().is_some_and(|ticket| self.shard.hold_unsent(ticket)) {
             return;
         }
+        let cause = if message.forward_ticket().is_some() { format!("{cause}; {NOT_SENT}") } else { cause };
         let refusal = message.refused(self.shard.view().name_of(to), Refusal::Busy { cause });
         let epoch = self.shard.epoch();
         self.next_batch.extend(refusal.map(|message| Received { from: to, epoch, arrived_us: now_us, message }));

@@ -84,6 +84,31 @@ fn a_first_owner_at_its_limit_stays_the_only_coordinator() {
 }
 
 #[test]
+fn a_first_owner_whose_lane_is_busy_stays_the_only_coordinator() {
+    let mut cluster = Cluster { refuses_forwards: true, ..Cluster::new() };
+    let (response, _) = cluster.run_with(1, "k", claim(), Terms::default());
+    assert!(matches!(response.result, Err(RequestError::Overloaded(_))), "{response:?}");
+}
+
+#[test]
+fn a_unit_that_outlasts_a_succession_loses_its_key() {
+    let act = |cluster: &mut Cluster, action: Action| {
+        let request = Request::new(Key::new("k"), Envelope { action, op: Op::Exists }.into_op());
+        cluster.call(0, request, Terms::default()).0.result
+    };
+    let mut cluster = Cluster::new();
+    let lock_id = LockId { unit: 1, node: cluster.nodes[0].0 };
+    act(&mut cluster, Action::Lock { unit: 1, claim: Claim::Running, waited_us: 0, wait_us: 100_000 }).unwrap();
+    cluster.announce_yielding(&[0], &[0, 1, 2]);
+    for (ticks, is_held) in [(900, true), (150, false)] {
+        (0..ticks).for_each(|_| cluster.tick(10));
+        assert_eq!(act(&mut cluster, Action::Run(lock_id)).is_ok(), is_held);
+    }
+    let (response, _) = cluster.run_with(1, "k", claim(), Terms::default());
+    assert_eq!((response.result, response.receipt.coordinator), (Ok(Reply::Integer(0)), Some(cluster.nodes[1].0)));
+}
+
+#[test]
 fn an_owner_that_has_not_noticed_its_return_grants_no_lock() {
     let mut cluster = Cluster::new();
     let view = cluster.view.with_up(cluster.nodes[1].0, false).with_up(cluster.nodes[2].0, false);

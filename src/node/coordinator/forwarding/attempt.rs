@@ -8,6 +8,7 @@ use super::{CHECK_US, Way};
 use crate::data::id::NodeId;
 use crate::data::op::{RequestError, Response};
 use crate::node::coordinator::admit::is_at_limit;
+use crate::node::coordinator::errors::is_from_busy_owner;
 use crate::node::coordinator::forward::{UNRESPONSIVE_US, reads_one_replica};
 use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
@@ -353,6 +354,7 @@ impl Coordinator {
         response: &Response,
     ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
         self.contacts.replied_us.insert(from, cx.now.mono_us);
+        let seeks_first_owner = running.attempt.is_bound() && running.lock_id().is_none();
         let attempt = &mut running.attempt;
         match &response.result {
             Err(error) if *error == RequestError::lease_ended() && attempt.resends < RESENDS_MAX => {
@@ -375,7 +377,10 @@ impl Coordinator {
                 && !is_still_waiting(error)
                 && !is_at_limit(error) =>
             {
-                (attempt.rule, attempt.until_us) = (Rule::Free, cx.now.mono_us);
+                // A busy first owner keeps the request, and answers its next copy.
+                if !(seeks_first_owner && is_from_busy_owner(error)) {
+                    (attempt.rule, attempt.until_us) = (Rule::Free, cx.now.mono_us);
+                }
                 self.park(ticket, running);
             }
             _ => {

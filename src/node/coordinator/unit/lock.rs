@@ -243,6 +243,19 @@ impl UnitLocks {
         self.keys.iter().filter(move |(_, lock)| is_used(lock)).map(|(key, _)| key)
     }
 
+    /// Takes the partition's keys from the units that have held them for `held_us`, so that their further commands fail.
+    pub(in crate::node::coordinator) fn revoke(&mut self, cx: &RequestContext, partition: Partition, held_us: u64) {
+        let (now_us, mut revoked) = (cx.now.mono_us, Vec::new());
+        for (key, lock) in &mut self.keys {
+            let is_old = lock.holder.as_ref().is_some_and(|holder| holder.since_us + held_us <= now_us);
+            if is_old && cx.view.partition_of(&key.bytes) == partition {
+                lock.vacate();
+                revoked.push(key.clone());
+            }
+        }
+        revoked.iter().for_each(|key| self.schedule(key, Some(now_us)));
+    }
+
     pub(super) fn note_waiting(&mut self, running: &InFlightRequest) {
         if let Origin::Door { ticket, .. } = running.origin {
             self.began_waiting.push(ticket);
