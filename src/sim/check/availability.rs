@@ -69,6 +69,10 @@ pub(crate) fn check(
     }
     let (view, partition) = (world.view_of(at), world.partition_of(&call.request.key));
     let circle: Vec<usize> = view.circle(partition).filter_map(|node| world.number_of(node)).collect();
+    // The plan does not list every crash: one can also interrupt a batch or the installation of a snapshot.
+    if circle.iter().map(|node| world.nodes[*node].started_us).any(|at_us| at_us > 0 && !is_stable(at_us)) {
+        return Ok(());
+    }
     let reachable: Vec<usize> = circle.iter().copied().filter(|node| world.is_reachable(at, *node)).collect();
     let has_clear_side = |one: &usize| reachable.iter().all(|other| world.is_reachable(*one, *other));
     if !circle.contains(&at) && (!reachable.iter().all(has_clear_side) || !is_noticed(world, at, &circle)) {

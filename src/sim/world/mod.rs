@@ -117,7 +117,7 @@ pub struct Node {
     drift_ppm: i64,
     mono_offset_us: u64,
     /// The simulated time of the latest start.
-    started_us: u64,
+    pub(crate) started_us: u64,
     slow_until: u64,
     /// The simulated time until which all links of the node are slow.
     slow_links_until: u64,
