@@ -33,7 +33,8 @@ pub(super) fn wait_us(running: &InFlightRequest, left_us: u64) -> u64 {
     if running.needs.is_conditional() && matches!(running.stage, Stage::Forwarded { .. }) {
         wait_us *= 2;
     }
-    wait_us.min(left_us / share)
+    // A wait of zero would end in the batch that begins it.
+    wait_us.min(left_us / share).max(1)
 }
 
 /// Returns the ticket (request ID) for a forwarded request. It carries the low bits of `sequence`, and `expires_ms`:

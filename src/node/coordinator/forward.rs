@@ -82,6 +82,7 @@ impl Coordinator {
         let ticket = if has_leases(cx) {
             self.begin_attempt(cx, &mut running, to)?
         } else {
+            running.attempt.begin_timed();
             let wait_us = expiry::wait_us(&running, running.deadline_us.saturating_sub(cx.now.mono_us));
             // A client grants leases as soon as this node is upgraded, and may write a newer value after one has ended.
             let valid_us = wait_us.min(running.lease.ends_us.saturating_sub(cx.now.mono_us));

@@ -244,10 +244,10 @@ impl Coordinator {
             }
             self.finish(cx, running, Err(passed_on()))?;
         } else if has_successor
-            && running.attempt.is_timed()
+            && !running.attempt.has_begun()
             && let Some(to) = self.route(cx, &running, &NodeSet::default())?
         {
-            // The order has changed while the request waited here. One that an owner has refused has an untimed attempt.
+            // The order has changed while the request waited here. One that an owner has refused must not go there again.
             running.confirmation = Confirmation::Unasked;
             self.forward_first(cx, running, to)?;
         } else if is_in_use {

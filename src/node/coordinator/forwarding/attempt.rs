@@ -73,6 +73,16 @@ pub(in crate::node::coordinator) struct Attempt {
 }
 
 impl Attempt {
+    /// Starts an attempt without a lease. The last one may have had another rule, because a lost record can lower the version.
+    pub fn begin_timed(&mut self) {
+        *self = Self { rule: Rule::Timed, progress: Progress::Sent, resends: self.resends, ..Self::default() };
+    }
+
+    /// Returns true if the request has been routed to another node, under any rule.
+    pub fn has_begun(&self) -> bool {
+        !self.is_timed() || self.progress != Progress::Held
+    }
+
     pub fn is_timed(&self) -> bool {
         self.rule == Rule::Timed
     }
