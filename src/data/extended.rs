@@ -23,7 +23,7 @@ const MARKER: [u8; 4] = *b"\xfftwx";
 pub(crate) struct Tag(pub u8);
 
 impl Tag {
-    /// An operation on a sorted set, a HyperLogLog or a list.
+    /// An operation on a sorted set, a HyperLogLog, a list or a stream.
     pub const TYPED: Self = Self(1);
     /// A step of a transaction or script (`wire::unit`).
     pub const TRANSACTION: Self = Self(2);
@@ -35,6 +35,8 @@ impl Tag {
     pub const FLUSH: Self = Self(5);
     /// A step of a longer command (`data::step`).
     pub const STEP: Self = Self(6);
+    /// An operation on a consumer group, or a stream's reply that has several parts.
+    pub const STREAM: Self = Self(7);
 }
 
 /// What an extended operation may do to its key.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::acl::Denial;
 use super::op::RequestError;
+use super::stream::StreamError;
 
 /// The cause of a failed request.
 #[derive(Clone, PartialEq, Debug)]
@@ -31,6 +32,7 @@ pub(crate) enum Feature {
     /// Transactions and scripts on a key.
     Transactions,
     Lists,
+    Streams,
 }
 
 /// The mistake in an invalid request.
@@ -43,10 +45,13 @@ pub(crate) enum Invalid {
     /// The operation cannot be decoded.
     Malformed,
     /// A member of a sorted set has `size` bytes, which is more than `limit`.
-    MemberTooLarge { size: u64, limit: u64 },
+    MemberTooLarge {
+        size: u64,
+        limit: u64,
+    },
     /// An increment would make a score NaN.
     NanScore,
-    /// `LSET` found no list.
+    /// `LSET` found no list, or `XSETID` no stream.
     NoSuchKey,
     /// `LSET` found no element at its index.
     IndexOutOfRange,
@@ -54,6 +59,7 @@ pub(crate) enum Invalid {
     NoPlace,
     /// The operation ID was used for another write.
     IdReused,
+    Stream(StreamError),
 }
 
 /// The general cause of an error, as [`RequestError::kind`] returns it. A later release may add kinds for errors that

@@ -13,6 +13,8 @@ use super::list::ListOp;
 use super::op::{Condition, DeadlineCondition, SetExpiry};
 use super::sorted::SortedOp;
 use super::step::StepOp;
+use super::stream::StreamOp;
+use super::stream_group::GroupOp;
 
 /// An operation on one key, by data type. A match over this enum must have no wildcard arm, so that the compiler lists
 /// every place that a new data type has to change.
@@ -26,6 +28,9 @@ pub(crate) enum Operation<'a> {
     Sorted(&'a SortedOp),
     HyperLogLog(&'a SketchOp),
     List(&'a ListOp),
+    Stream(&'a StreamOp),
+    /// An operation on a consumer group of a stream.
+    Group(&'a GroupOp),
     Siblings(SiblingsOp<'a>),
     Flag(FlagOp),
     Flush(&'a FlushOp),

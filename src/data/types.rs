@@ -1,12 +1,13 @@
 //! The data types of keys, including those that the released [`Kind`] enum has no variant for.
 //!
-//! Sorted sets, HyperLogLogs and lists are stored as hash fields, under names that start with a reserved prefix.
+//! Sorted sets, HyperLogLogs, lists and streams are stored as hash fields, under names that start with a reserved prefix.
 //! Replication, repair, expiry and garbage collection therefore treat them exactly like hashes.
 //!
 //! ```text
 //! field name = RESERVED (7 bytes) | 'z' | member        a member of a sorted set
 //! field name = RESERVED (7 bytes) | 'h' | block u8      256 registers of a HyperLogLog
 //! field name = RESERVED (7 bytes) | 'l' | ID            an element of a list
+//! field name = RESERVED (7 bytes) | 't' | ...           a row of a stream (`section`)
 //! ```
 
 use bytes::Bytes;
@@ -20,7 +21,7 @@ pub(crate) const RESERVED: &[u8] = b"\xff\x00tw\xfe\x9c\xe1";
 /// The text of the error for a hash field whose name starts with [`RESERVED`].
 pub(crate) const RESERVED_NAME: &str = "hash field names that start with the bytes ff 00 74 77 fe 9c e1 are reserved";
 
-/// The components that hold hashes, sorted sets, HyperLogLogs and lists.
+/// The components that hold hashes, sorted sets, HyperLogLogs, lists and streams.
 pub(crate) const FIELD_COMPONENTS: &[Component] = &[Component::Field, Component::FieldCounter, Component::FieldRetry];
 
 /// The data type of a key. Concurrent writes can leave one key holding several types; `TYPE` then reports the first in
@@ -44,11 +45,13 @@ pub enum Type {
     Flag,
     /// A sequence of elements that are pushed and popped at both ends.
     List,
+    /// A log of entries in the order of their IDs, with its consumer groups.
+    Stream,
 }
 
 impl Type {
     /// Every type, with the byte that identifies it in replies and in reserved field names.
-    pub(crate) const CODES: [(Type, u8); 8] = [
+    pub(crate) const CODES: [(Type, u8); 9] = [
         (Type::String, b's'),
         (Type::Set, b'e'),
         (Type::Hash, b'm'),
@@ -57,6 +60,7 @@ impl Type {
         (Type::Siblings, b'v'),
         (Type::Flag, b'f'),
         (Type::List, b'l'),
+        (Type::Stream, b't'),
     ];
 
     /// Returns the [`Kind`] that storage and key scans use for this type: `Hash` for all types stored as fields.
@@ -64,7 +68,7 @@ impl Type {
         match self {
             Type::String => Kind::String,
             Type::Set => Kind::Set,
-            Type::Hash | Type::SortedSet | Type::HyperLogLog | Type::List => Kind::Hash,
+            Type::Hash | Type::SortedSet | Type::HyperLogLog | Type::List | Type::Stream => Kind::Hash,
             Type::Siblings => Kind::Siblings,
             Type::Flag => Kind::Flag,
         }
@@ -81,6 +85,7 @@ impl Type {
             Type::Siblings => "siblings",
             Type::Flag => "flag",
             Type::List => "list",
+            Type::Stream => "stream",
         }
     }
 
@@ -112,6 +117,7 @@ impl Type {
             Some([b'z', ..]) => Type::SortedSet,
             Some([b'h', ..]) => Type::HyperLogLog,
             Some([b'l', ..]) => Type::List,
+            Some([b't', ..]) => Type::Stream,
             _ => Type::Hash,
         }
     }

@@ -287,6 +287,10 @@ injected_bugs! {
     AbridgedRowsMerged = 125, "abridged_rows_merged":
         "replies without their garbage count only if the coordinator has all their dots";
     SuccessorsStartAtOnce = 325, "successors_start_at_once": "a new first owner waits for the commands of the one that yields";
+    StreamIdsUntagged = 411, "stream_ids_untagged": "two coordinators never choose the same automatic stream ID";
+    StreamHeadsUnwritten = 412, "stream_heads_unwritten": "a stream keeps its last ID when its last entry is removed";
+    AnyOwnerReadsStreams = 413, "any_owner_reads_streams": "the coordinator of a stream's additions answers its range reads";
+    EstimatedLengthsTrimmed = 416, "estimated_lengths_trimmed": "a trim does not trust an estimated length";
 }
 
 // The former name, kept so that existing programs still compile.

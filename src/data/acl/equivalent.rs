@@ -45,6 +45,7 @@ pub(crate) fn command(operation: Operation<'_>) -> Option<&'static str> {
             HashOp::Page { remove: true, .. } => return None,
         },
         Operation::List(op) => return list_command(op),
+        Operation::Stream(_) | Operation::Group(_) => return None,
         Operation::Sorted(op) => return sorted_command(op),
         Operation::HyperLogLog(SketchOp::Merge(_)) => "pfadd",
         Operation::HyperLogLog(SketchOp::Count | SketchOp::Registers) => "pfcount",

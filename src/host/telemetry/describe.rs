@@ -57,10 +57,10 @@ pub(super) fn receipt_text(receipt: &Receipt, view: &View) -> String {
 /// Defines [`OP_NAMES`] and [`op_index`] from one list, so that they cannot disagree.
 macro_rules! operations {
     ($($variant:ident $name:literal),+ $(,)?) => {
-        enum OpIndex { $($variant,)+ SortedSet, HyperLogLog, List, Transaction }
+        enum OpIndex { $($variant,)+ SortedSet, HyperLogLog, List, Stream, Transaction }
 
         /// The name of each kind of operation.
-        pub(super) const OP_NAMES: &[&str] = &[$($name,)+ "sorted_set", "hyperloglog", "list", "transaction"];
+        pub(super) const OP_NAMES: &[&str] = &[$($name,)+ "sorted_set", "hyperloglog", "list", "stream", "transaction"];
 
         /// Returns the position of the operation's name in [`OP_NAMES`].
         #[inline]
@@ -70,6 +70,7 @@ macro_rules! operations {
                     Some(Type::SortedSet) => OpIndex::SortedSet,
                     Some(Type::HyperLogLog) => OpIndex::HyperLogLog,
                     Some(Type::List) => OpIndex::List,
+                    Some(Type::Stream) => OpIndex::Stream,
                     _ if is_finish_delete(op) => OpIndex::DeleteRest,
                     _ if is_flush(op) => OpIndex::Delete,
                     _ => match StepOp::of(op) {

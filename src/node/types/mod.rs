@@ -24,6 +24,7 @@ mod set;
 mod siblings;
 pub(crate) mod sorted;
 mod step;
+pub(crate) mod stream;
 mod string;
 pub(crate) mod traces;
 pub(crate) mod walk;
@@ -116,6 +117,8 @@ impl<'a> Deref for Operation<'a> {
             Operation::Sorted(op) => *op,
             Operation::HyperLogLog(op) => *op,
             Operation::List(op) => *op,
+            Operation::Stream(op) => *op,
+            Operation::Group(op) => *op,
             Operation::Siblings(op) => op,
             Operation::Flag(op) => op,
             Operation::Flush(op) => *op,

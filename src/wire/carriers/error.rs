@@ -6,6 +6,7 @@
 use crate::data::acl::Denial;
 use crate::data::failure::{ErrorKind, Failure, Feature, Invalid};
 use crate::data::op::RequestError;
+use crate::data::stream::StreamError;
 use crate::data::terms::TermsError;
 use crate::data::types::RESERVED_NAME;
 
@@ -15,9 +16,10 @@ const DENIED: &str = "NOPERM ";
 const MEMBER_SIZE: &str = "the member has ";
 const MEMBER_LIMIT: &str = " bytes; a sorted set allows at most ";
 
-const FEATURES: [Feature; 4] = [Feature::Namespaces, Feature::NewTypes, Feature::Transactions, Feature::Lists];
+const FEATURES: [Feature; 5] =
+    [Feature::Namespaces, Feature::NewTypes, Feature::Transactions, Feature::Lists, Feature::Streams];
 /// The mistakes whose text is constant.
-const MISTAKES: [Invalid; 8] = [
+const MISTAKES: [Invalid; 13] = [
     Invalid::Namespace,
     Invalid::ReservedField,
     Invalid::Malformed,
@@ -26,6 +28,11 @@ const MISTAKES: [Invalid; 8] = [
     Invalid::IndexOutOfRange,
     Invalid::NoPlace,
     Invalid::IdReused,
+    Invalid::Stream(StreamError::IdTooSmall),
+    Invalid::Stream(StreamError::Exhausted),
+    Invalid::Stream(StreamError::BelowLastEntry),
+    Invalid::Stream(StreamError::BelowDeleted),
+    Invalid::Stream(StreamError::TooFewAdded),
 ];
 
 impl From<Failure> for RequestError {
@@ -51,10 +58,27 @@ impl From<Failure> for RequestError {
                 "the operation ID belongs to a different write, so this one was not executed: make a new ID for each write"
                     .into()
             }
+            Failure::Invalid(Invalid::Stream(error)) => stream_text(error).into(),
             Failure::Invalid(Invalid::MemberTooLarge { size, limit }) => {
                 format!("{MEMBER_SIZE}{size}{MEMBER_LIMIT}{limit}")
             }
         })
+    }
+}
+
+impl From<StreamError> for RequestError {
+    fn from(error: StreamError) -> Self {
+        Failure::Invalid(Invalid::Stream(error)).into()
+    }
+}
+
+fn stream_text(error: StreamError) -> &'static str {
+    match error {
+        StreamError::IdTooSmall => "The ID specified in XADD is equal or smaller than the target stream top item",
+        StreamError::Exhausted => "The stream has exhausted the last possible ID, unable to add more items",
+        StreamError::BelowLastEntry => "The ID specified in XSETID is smaller than the target stream top item",
+        StreamError::BelowDeleted => "The ID specified in XSETID is smaller than current max_deleted_entry_id",
+        StreamError::TooFewAdded => "The entries_added specified in XSETID is smaller than the target stream length",
     }
 }
 
@@ -65,6 +89,7 @@ fn feature_text(feature: Feature) -> &'static str {
         }
         Feature::NewTypes => "sorted sets and HyperLogLogs need cluster version 6; run `tidewater upgrade finalize`",
         Feature::Lists => "lists need cluster version 7; run `tidewater upgrade finalize`",
+        Feature::Streams => "streams need cluster version 9; run `tidewater upgrade finalize`",
         Feature::Transactions => {
             "transactions and scripts on a key need cluster version 6: once every node runs this release, run \
              `tidewater upgrade finalize`"

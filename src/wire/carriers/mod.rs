@@ -6,11 +6,11 @@
 //!
 //! | Module | Meaning | Travels as |
 //! |---|---|---|
-//! | `op` | an operation on a sorted set, a HyperLogLog or a list; the end of a paged delete; a count | `Op::SiblingsPut` with a reserved context |
+//! | `op` | an operation on a sorted set, a HyperLogLog, a list or a stream; the end of a paged delete; a count | `Op::SiblingsPut` with a reserved context |
 //! | `unit` | a step of a transaction or script | the same |
-//! | `reply` | the exact type of a key | `Reply::Siblings` with a reserved context |
+//! | `reply` | the exact type of a key; a stream's reply with several parts | `Reply::Siblings` with a reserved context |
 //! | `scope` | a range of a sorted set, and its summary | a reserved name in `Scope::Fields`, and a sibling row |
-//! | `stretch` | a part of a list, and its outline | the same |
+//! | `stretch` | a part of a list or a stream, and its outline | the same |
 //! | `expired` | the expiry rows by which those two reads skip entries | further TTL generations in their lists |
 //! | `abridged` | a read without the key's garbage | a reserved digest in `Body::Read` |
 //! | `attempt` | an earlier attempt with an unknown outcome | `Request::alike` together with `Request::mixes` |
@@ -26,7 +26,7 @@ pub(crate) mod expired;
 pub(crate) mod first_reply;
 pub(crate) mod op;
 pub(crate) mod probe;
-mod reply;
+pub(crate) mod reply;
 pub(crate) mod scan;
 pub(crate) mod scope;
 pub(crate) mod stretch;

@@ -15,8 +15,10 @@ use crate::data::op::{Op, RequestError};
 use crate::data::operation::{FlagOp, HashOp, Increment, KeyOp, Operation, SetOp, SiblingsOp, StringOp};
 use crate::data::sorted::SortedOp;
 use crate::data::step::StepOp;
+use crate::data::stream::StreamOp;
+use crate::data::stream_group::GroupOp;
 use crate::data::types::Type;
-use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
+use crate::ring::record::{PROVENANCE_VERSION, RECORD_VERSION, SNAPSHOTS_VERSION};
 use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
 use crate::wire::message::Collection;
 use crate::wire::unit::{Action, Envelope};
@@ -37,6 +39,8 @@ enum Carried {
     Sorted(SortedOp),
     HyperLogLog(SketchOp),
     List(ListOp),
+    Stream(StreamOp),
+    Group(GroupOp),
     FinishDelete,
     Flush(FlushOp),
     Step(StepOp),
@@ -81,6 +85,8 @@ impl Decoded {
             Some(Carried::Sorted(op)) => Operation::Sorted(op),
             Some(Carried::HyperLogLog(op)) => Operation::HyperLogLog(op),
             Some(Carried::List(op)) => Operation::List(op),
+            Some(Carried::Stream(op)) => Operation::Stream(op),
+            Some(Carried::Group(op)) => Operation::Group(op),
             Some(Carried::Flush(op)) => Operation::Flush(op),
             Some(Carried::Step(op)) => Operation::Step(op),
             Some(Carried::FinishDelete) => Operation::Key(KeyOp::FinishDelete),
@@ -96,6 +102,7 @@ impl Decoded {
         let is_malformed = matches!(carried, Carried::Malformed(_));
         let needed = match self.operation(op) {
             Operation::List(_) => Some((SNAPSHOTS_VERSION, Feature::Lists)),
+            Operation::Stream(_) | Operation::Group(_) => Some((PROVENANCE_VERSION, Feature::Streams)),
             Operation::Sorted(_) | Operation::HyperLogLog(_) => Some((RECORD_VERSION, Feature::NewTypes)),
             Operation::Siblings(_) if is_malformed => Some((RECORD_VERSION, Feature::NewTypes)),
             Operation::Key(_) | Operation::String(_) | Operation::Counter(_) | Operation::Flag(_) => None,
@@ -134,6 +141,10 @@ fn decode(op: &Op, of: Type) -> Option<Carried> {
         Type::SortedSet => payload(Extended::of(op)?, SortedOp::access).map(Carried::Sorted),
         Type::HyperLogLog => payload(Extended::of(op)?, SketchOp::access).map(Carried::HyperLogLog),
         Type::List => payload(Extended::of(op)?, ListOp::access).map(Carried::List),
+        Type::Stream => match Extended::of(op)? {
+            extended if extended.tag == Tag::STREAM => payload(extended, GroupOp::access).map(Carried::Group),
+            extended => payload(extended, StreamOp::access).map(Carried::Stream),
+        },
         Type::String | Type::Set | Type::Hash | Type::Siblings | Type::Flag => None,
     }
 }
@@ -185,7 +196,7 @@ pub(crate) fn is_carrier(op: &Op) -> bool {
 
 /// Returns the data type of the operation that `op` carries, without decoding it.
 pub(crate) fn carried_type(op: &Op) -> Option<Type> {
-    let extended = Extended::of(op).filter(|extended| extended.tag == Tag::TYPED)?;
+    let extended = Extended::of(op).filter(|extended| matches!(extended.tag, Tag::TYPED | Tag::STREAM))?;
     Type::from_code(*extended.payload.first()?)
 }
 
@@ -253,6 +264,21 @@ impl ListOp {
     }
 }
 
+impl StreamOp {
+    /// Encodes this operation inside an [`Op`], which has no variant for it.
+    pub(crate) fn into_op(self) -> Op {
+        carry(Type::Stream, self.access(), &self)
+    }
+}
+
+impl GroupOp {
+    /// Encodes this operation inside an [`Op`], which has no variant for it.
+    pub(crate) fn into_op(self) -> Op {
+        let payload = [Type::Stream.code()];
+        Extended { tag: Tag::STREAM, access: self.access(), payload: &payload }.into_op_with(&codec::encode_v6(&self))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -275,6 +301,13 @@ mod tests {
         let op = ListOp::Length.into_op();
         assert_eq!(Decoded::new(&op).check(&op, 6), Err(Failure::NotFinalized(Feature::Lists).into()));
         assert_eq!(Decoded::new(&op).check(&op, 7), Ok(()));
+    }
+
+    #[test]
+    fn streams_need_cluster_version_9() {
+        let op = StreamOp::Length.into_op();
+        assert_eq!(Decoded::new(&op).check(&op, 8), Err(Failure::NotFinalized(Feature::Streams).into()));
+        assert_eq!(Decoded::new(&op).check(&op, 9), Ok(()));
     }
 
     #[test]
