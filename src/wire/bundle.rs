@@ -25,7 +25,7 @@ pub(crate) struct Bundle {
 pub(crate) enum Turn {
     /// No unit holds the keys. The bundle goes to the first reachable owner, unless a `probe` has already found one.
     Free { probe: Option<LockId> },
-    /// The bundle's transaction holds the keys. With a `stamp`, the transaction may still be queued for them.
+    /// The bundle's unit holds the keys. With a `stamp`, a transaction may still be queued for them.
     Held { lock_id: LockId, stamp: Option<u64> },
 }
 
@@ -87,7 +87,7 @@ impl Bundle {
 
     /// Returns true if the bundle may belong to a transaction on several keys, whose driver repeats a failed command.
     pub fn may_be_repeated(&self) -> bool {
-        matches!(self.turn, Turn::Held { .. })
+        matches!(self.turn, Turn::Held { .. }) && !self.is_script()
             || self.work.commands().iter().any(|command| command.releases)
             || self.work.commands().windows(2).any(|pair| pair[0].key != pair[1].key)
     }

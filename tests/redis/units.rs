@@ -132,6 +132,7 @@ fn a_script_has_the_same_effect_in_a_lane_and_after_a_rollback() {
             "redis.call('PUBLISH', 'lane', 'x')",
             "assert(redis.call('LPOP', list) == 'y')",
             "assert(redis.call('LMOVE', list, list, 'LEFT', 'RIGHT') == 'y')",
+            "redis.call('SADD', set, redis.call('LPOP', list))",
             "for i = 1, 1e5 do end",
             "assert(pcall(string.rep, 'x', 2^21))",
         ] {
@@ -145,6 +146,18 @@ fn a_script_has_the_same_effect_in_a_lane_and_after_a_rollback() {
             assert_eq!(resp.line("GET {lane}"), runs.to_string());
         }
     }
+}
+
+#[test]
+fn the_messages_of_scripts_on_one_key_arrive_once_and_in_order() {
+    let cluster = Cluster::shared();
+    let mut listener = cluster.resp(2);
+    assert_eq!(listener.line("SUBSCRIBE counted"), "[subscribe, counted, :1]");
+    let script = "for _ = 1, 2 do redis.call('PUBLISH', 'counted', redis.call('INCR', KEYS[1])) end return 1";
+    let replies =
+        cluster.through_all_nodes(|resp| (0..5).map(|_| resp.ask(&["EVAL", script, "1", "u:told"])).collect());
+    assert_eq!(replies, vec![":1"; 30]);
+    (1..=60).for_each(|count| assert_eq!(listener.reply(), format!("[message, counted, {count}]")));
 }
 
 #[test]

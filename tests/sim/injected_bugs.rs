@@ -39,6 +39,7 @@ const DETECTED_BY_SCRIPT: &[InjectedBug] = &[
     InjectedBug::DeferredWritesUnawaited,
     InjectedBug::OldVouchersTrusted,
     InjectedBug::RollbacksKeepDots,
+    InjectedBug::RemovalsOvertakeCopies,
     InjectedBug::OwnersNotProbed,
     InjectedBug::ZoneVouchersUncompared,
     InjectedBug::ZoneRepliesUnchecked,

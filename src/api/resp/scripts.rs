@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::api::backend::Backend;
@@ -29,19 +30,28 @@ use crate::wire::unit::{Action, ScriptId};
 const DIRECTORY_WAIT: Duration = Duration::from_millis(25);
 /// The maximum number of scripts that run on one node at once. Each has a thread.
 const RUNNING_MAX: usize = 64;
-/// A script that has not fitted into a lane runs on a thread for this long, because its next attempts would be wasted too.
+/// A script that has not fitted into a lane keeps its other [`Venue`] for this long, because its next attempts would be wasted too.
 const UNFIT_US: u64 = 60_000_000;
 /// The most such scripts that a node remembers.
 const UNFIT_MAX: usize = 1_024;
 /// The key whose first reachable owner keeps the script directory. The key itself is never read or written.
 const DIRECTORY_KEY: &str = "tidewater:scripts";
 
+/// The place where a script in one slot runs. It travels in the script's bundle, and is encoded by position.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Venue {
+    Lane,
+    /// The driver holds the declared keys until it has published the script's messages, which keeps those in order.
+    LaneUnderLocks,
+    Thread,
+}
+
 /// The scripts of one RESP server.
 pub(super) struct Scripts {
     settings: UnitSettings,
     cache: Mutex<ScriptCache>,
-    /// The scripts that skip the lanes, each with the monotonic time until which it does.
-    unfit: Mutex<BTreeMap<ScriptId, u64>>,
+    /// The scripts that a lane has found unfit, each with its venue and the monotonic time until which that applies.
+    unfit: Mutex<BTreeMap<ScriptId, (Venue, u64)>>,
     threads: Arc<Semaphore>,
     slices: Arc<TimeSlices>,
     pub pool: Arc<Pool>,
@@ -84,15 +94,15 @@ impl Scripts {
         Meter::brief(self.settings.script_memory_bytes as usize, self.memory.clone(), until_us)
     }
 
-    pub(super) fn may_use_lanes(&self, id: &ScriptId, now_us: u64) -> bool {
-        lock(&self.unfit).get(id).is_none_or(|until_us| *until_us <= now_us)
+    pub(super) fn venue(&self, id: &ScriptId, now_us: u64) -> Venue {
+        lock(&self.unfit).get(id).filter(|(_, until_us)| *until_us > now_us).map_or(Venue::Lane, |(venue, _)| *venue)
     }
 
-    pub(super) fn keep_from_lanes(&self, id: ScriptId, now_us: u64) {
+    pub(super) fn set_venue(&self, id: ScriptId, venue: Venue, now_us: u64) {
         let mut unfit = lock(&self.unfit);
-        unfit.retain(|_, until_us| *until_us > now_us);
+        unfit.retain(|other, (_, until_us)| *until_us > now_us && *other != id);
         if unfit.len() < UNFIT_MAX {
-            unfit.insert(id, now_us + UNFIT_US);
+            unfit.insert(id, (venue, now_us + UNFIT_US));
         }
     }
 

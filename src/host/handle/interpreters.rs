@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::Handle;
 use crate::data::op::{Key, Op, Response};
 use crate::host::locks::lock_anyway as lock;
-use crate::node::coordinator::unit::bundle::Interpreter;
+use crate::node::coordinator::unit::bundle::{Interpreter, Wave};
 use crate::wire::bundle::Decline;
 
 /// The interpreter of one lane. An empty slot declines every script.
@@ -26,7 +26,7 @@ impl Interpreter for InterpreterSlot {
         call: &Bytes,
         declared: &[Key],
         wall_ms: u64,
-        request: &mut dyn FnMut(Key, Op) -> Option<Response>,
+        request: &mut dyn FnMut(Key, Op, Wave) -> Option<Response>,
     ) -> Result<Bytes, Decline> {
         lock(&self.0).as_ref().ok_or(Decline::NotNow)?.run(call, declared, wall_ms, request)
     }

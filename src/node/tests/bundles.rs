@@ -9,7 +9,7 @@ use crate::data::consistency::{Consistency, Level};
 use crate::data::id::{OpId, Partition};
 use crate::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, RequestError, Response, SetExpiry};
 use crate::data::terms::Terms;
-use crate::node::coordinator::unit::bundle::Interpreter;
+use crate::node::coordinator::unit::bundle::{Interpreter, Wave};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{RequestTicket, ShardOptions};
 use crate::wire::bundle::{Bundle, COMMANDS_MAX, Command, Decline, Turn, Verdict, Work};
@@ -31,7 +31,7 @@ fn replies<const N: usize>(replies: [Reply; N]) -> Verdict {
     Verdict::Results(replies.map(Ok).into())
 }
 
-/// A script that sends these requests.
+/// A script that sends these requests. Its removal of a member ends a move.
 struct Fixed(Vec<(&'static str, Op)>);
 
 impl Interpreter for Fixed {
@@ -40,9 +40,10 @@ impl Interpreter for Fixed {
         _: &Bytes,
         _: &[Key],
         _: u64,
-        request: &mut dyn FnMut(Key, Op) -> Option<Response>,
+        request: &mut dyn FnMut(Key, Op, Wave) -> Option<Response>,
     ) -> Result<Bytes, Decline> {
-        self.0.iter().for_each(|(key, op)| drop(request(Key::new(*key), op.clone())));
+        let wave = |op: &Op| if matches!(op, Op::SetRemove { .. }) { Wave::Second } else { Wave::First };
+        self.0.iter().for_each(|(key, op)| drop(request(Key::new(*key), op.clone(), wave(op))));
         Ok(Bytes::new())
     }
 }
@@ -305,6 +306,39 @@ fn a_script_that_pops_is_declined_and_takes_no_element() {
         assert_eq!(cluster.run(0, "k", Op::SetMembers), Reply::Members(vec!["job".into()]));
         assert_eq!(cluster.run(0, NEAR, Op::Get), Reply::Value(None));
     }
+}
+
+fn move_member(member: &'static str) -> Vec<(&'static str, Op)> {
+    vec![(NEAR, add(member)), ("k", Op::SetRemove { members: vec![member.into()] })]
+}
+
+#[test]
+fn a_moved_member_stays_in_its_source_until_the_copy_is_acknowledged() {
+    for planted in [InjectedBug::None, InjectedBug::RemovalsOvertakeCopies] {
+        let mut cluster = Cluster { repairs: false, ..Cluster::distant_with_bug(planted) };
+        cluster.run(0, "k", add("job"));
+        cluster.wait(1);
+        let ticket = cluster.send_script(move_member("job"));
+        cluster.copy_next_write();
+        cluster.cut.extend([(1, 0), (2, 0)]);
+        assert!(matches!(cluster.verdict(ticket), Verdict::Script { failure: Some(_), .. }));
+        cluster.isolate(Some(0));
+        assert_eq!(cluster.run(1, "k", Op::Exists), Reply::Bool(planted == InjectedBug::None));
+    }
+}
+
+#[test]
+fn many_scripts_that_move_share_three_round_trips() {
+    let (mut cluster, members) = (Cluster::distant(), ["a", "b", "c", "d"]);
+    cluster.run(0, "k", Op::SetAdd { members: members.map(Bytes::from).into() });
+    cluster.wait(1);
+    let (began_us, requests) = (cluster.now.mono_us, members.map(move_member).concat());
+    for ticket in [(); 10].map(|()| cluster.send_script(requests.clone())) {
+        assert!(matches!(cluster.verdict(ticket), Verdict::Script { failure: None, .. }));
+    }
+    assert_eq!((cluster.now.mono_us - began_us) / ROUND_TRIP_US, 3);
+    cluster.isolate(Some(0));
+    assert_eq!(["k", NEAR].map(|key| cluster.run(1, key, Op::Exists)), [false, true].map(Reply::Bool));
 }
 
 /// A lane holds a reply back for its fsync only if the receipt lists one.

@@ -23,7 +23,7 @@ pub(in crate::api::resp) fn may_compute_keys(resolved: &Resolved, server: &Serve
 }
 
 /// Splits a script into names and single other characters. Comments and strings are split like code.
-fn words(source: &[u8]) -> Vec<&[u8]> {
+pub(super) fn words(source: &[u8]) -> Vec<&[u8]> {
     let is_in_name = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
     let mut words = Vec::with_capacity(source.len() / 2);
     words.extend(source.chunk_by(|a, b| is_in_name(a) && is_in_name(b)).filter(|word| !word[0].is_ascii_whitespace()));

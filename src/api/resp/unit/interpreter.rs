@@ -1,6 +1,7 @@
 //! Runs the script of a bundle inside a lane. Each `redis.call` gets its reply at once, so the script needs no thread.
 //!
-//! The lane rolls a declined script back. Nothing here may therefore have an effect outside the lane, as a `PUBLISH` would.
+//! The lane rolls a declined script back. Nothing here may therefore have an effect outside the lane, and the driver sends
+//! the messages of `PUBLISH` afterwards.
 
 use std::sync::{Arc, Mutex, Weak};
 
@@ -13,8 +14,10 @@ use crate::api::resp::cluster::node_info;
 use crate::api::resp::keys::{paged_read, paged_removal};
 use crate::api::resp::lua::{self, Failure, Job, Pool};
 use crate::api::resp::plan::{Many, Part, Plan};
+use crate::api::resp::pop::Source;
 use crate::api::resp::protocol::frame::{Frame, Version};
 use crate::api::resp::protocol::parser;
+use crate::api::resp::scripts::Venue;
 use crate::api::resp::session::{Client, Server};
 use crate::api::resp::task::Task;
 use crate::api::resp::{declined, dispatch, namespace, retry};
@@ -27,10 +30,10 @@ use crate::host::clock::mono_us;
 use crate::host::handle::Handle;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::submit;
-use crate::node::coordinator::unit::bundle::Interpreter;
+use crate::node::coordinator::unit::bundle::{Interpreter, Wave};
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::layout::Layout;
-use crate::wire::bundle::Decline;
+use crate::wire::bundle::{BYTES_MAX, COMMANDS_MAX, Decline};
 use crate::wire::carriers::op::quick_length;
 use crate::wire::codec;
 use crate::wire::message::Collection;
@@ -39,6 +42,8 @@ use crate::wire::unit::ScriptId;
 
 /// The longest time for which a script occupies a real lane. Nearly all reach their limit of instructions much sooner.
 const LANE_US_MAX: u64 = 50_000;
+/// The commands with which a script can store an element that it has popped.
+const STORING: [&str; 8] = ["lpush", "rpush", "sadd", "zadd", "hset", "hmset", "set", "xadd"];
 
 /// The reply to a script's bundle. It travels between nodes, and is encoded by position.
 #[derive(Default, Serialize, Deserialize)]
@@ -50,6 +55,8 @@ pub(super) struct ScriptResult {
     pub writes: usize,
     /// The hashes of the computed keys to which the script may have added elements.
     pub filled: Vec<u64>,
+    /// The name, channel and payload of each `PUBLISH` that the driver must run.
+    pub messages: Vec<[Bytes; 3]>,
 }
 
 /// Gives each lane of `node` an interpreter with the commands and the limits of `server`.
@@ -110,10 +117,11 @@ impl<B: Backend> Interpreter for LaneInterpreter<B> {
         call: &Bytes,
         declared: &[Key],
         wall_ms: u64,
-        request: &mut dyn FnMut(Key, Op) -> Option<Response>,
+        request: &mut dyn FnMut(Key, Op, Wave) -> Option<Response>,
     ) -> Result<Bytes, Decline> {
         let (server, node) = self.server.upgrade().zip((self.node)()).ok_or(Decline::NotNow)?;
-        let (id, mut call): (ScriptId, ScriptCall) = codec::decode(call, call.len()).map_err(|_| Decline::Unfit)?;
+        let (id, mut call, venue): (ScriptId, ScriptCall, Venue) =
+            codec::decode(call, call.len()).map_err(|_| Decline::Unfit)?;
         if let Some(source) = &call.source {
             server.scripts.cache().insert(id, source);
         }
@@ -130,12 +138,23 @@ impl<B: Backend> Interpreter for LaneInterpreter<B> {
             pool: self.pool.clone(),
         };
         let (invocation, facts) = (Invocation::received(id, call, client, &server), FixedTime { node: &node, wall_ms });
-        let mut run =
-            Run { server: &server, facts, invocation, declared, caller, request, result: ScriptResult::default() };
+        let mut run = Run {
+            server: &server,
+            facts,
+            invocation,
+            declared,
+            caller,
+            request,
+            venue,
+            taken: Vec::new(),
+            result: ScriptResult::default(),
+        };
         let ended = lua::run(&job, |arguments| run.call(arguments));
         let reply = match ended {
             // No rollback could undo an entry of the `ACL LOG`, so the driver runs the script and records the refusal.
             _ if run.caller.has_unrecorded_refusal() => return Err(Decline::NotNow),
+            // The reply would be the only copy of these elements, and nobody could put them back if it were lost.
+            _ if !run.taken.is_empty() => return Err(Decline::Unfit),
             Ok(reply) => reply,
             Err(failure @ Failure::Raised(_)) => Frame::Error(server.scripts.describe(failure, id).text),
             Err(Failure::Overloaded) => return Err(Decline::NotNow),
@@ -159,7 +178,10 @@ struct Run<'a> {
     /// The sorted keys of the bundle.
     declared: &'a [Key],
     caller: Caller,
-    request: &'a mut dyn FnMut(Key, Op) -> Option<Response>,
+    request: &'a mut dyn FnMut(Key, Op, Wave) -> Option<Response>,
+    venue: Venue,
+    /// The elements that the script has popped, and has not stored again.
+    taken: Vec<Bytes>,
     result: ScriptResult,
 }
 
@@ -175,7 +197,15 @@ impl Run<'_> {
         };
         match self.invocation.prepare(&resolved, self.server, &self.facts) {
             Ok((Task::Plan(plan) | Task::Blocking(_, plan), _)) => {
-                self.plan(namespace::moved(plan, self.invocation.namespace))
+                let writes_before = self.result.writes;
+                let reply = self.plan(namespace::moved(plan, self.invocation.namespace))?;
+                if !self.taken.is_empty() && self.result.writes > writes_before && STORING.contains(&resolved.name()) {
+                    self.note_stored(&resolved.arguments()[2..]);
+                }
+                Some(reply)
+            }
+            Ok((Task::Publish(_), _)) if self.venue == Venue::LaneUnderLocks && resolved.name() == "publish" => {
+                self.hold_message(resolved.arguments())
             }
             Ok((Task::Publish(_), _)) => None,
             Ok(_) => Some(Frame::Error(not_allowed(resolved.name()).text)),
@@ -184,19 +214,34 @@ impl Run<'_> {
         }
     }
 
+    fn note_stored(&mut self, values: &[Bytes]) {
+        for value in values {
+            if let Some(at) = self.taken.iter().position(|element| element == value) {
+                self.taken.swap_remove(at);
+            }
+        }
+    }
+
+    /// Keeps a `PUBLISH` for the driver, which has checked that the script ignores the reply.
+    fn hold_message(&mut self, arguments: &[Bytes]) -> Option<Frame> {
+        let messages = &mut self.result.messages;
+        messages.push(arguments.first_chunk::<3>()?.clone());
+        let bytes: usize = messages.iter().flatten().map(Bytes::len).sum();
+        (messages.len() <= COMMANDS_MAX && bytes <= BYTES_MAX).then_some(Frame::Integer(0))
+    }
+
     /// Runs a plan as `execute` does, but knows neither retries, pages nor failures of the cluster.
     fn plan(&mut self, mut plan: Plan) -> Option<Frame> {
         let (confirmations, writes_before, mut is_first) = (declined::confirmations(&plan), self.result.writes, true);
         loop {
             // A command such as `LMOVE` removes data only after its copy has met the write level.
-            if self.result.writes > writes_before && removes(&plan) {
-                return None;
-            }
+            let removals = if self.result.writes > writes_before { Wave::Second } else { Wave::First };
             plan = match plan {
-                Plan::One(key, op, shape) => return Some(shape.frame(self.step(key, op, is_first)?)),
+                Plan::One(key, op, shape) => return Some(shape.frame(self.step(key, op, is_first, removals)?)),
                 Plan::Many(many) => {
                     let Many { parts, join, .. } = *many;
-                    let results = parts.into_iter().map(|(key, op)| self.step(key, op, std::mem::take(&mut is_first)));
+                    let results =
+                        parts.into_iter().map(|(key, op)| self.step(key, op, std::mem::take(&mut is_first), removals));
                     let results: Vec<Part> = results.collect::<Option<_>>()?;
                     // Only `execute` can report a command that was applied in part.
                     if self.result.writes > writes_before && results.iter().any(Result::is_err) {
@@ -208,7 +253,7 @@ impl Run<'_> {
                 Plan::Now(frame) => {
                     if self.result.writes == writes_before && !matches!(frame, Frame::Error(_)) {
                         for (key, op) in confirmations.into_values() {
-                            (self.request)(key, op)?.result.ok()?;
+                            (self.request)(key, op, Wave::First)?.result.ok()?;
                         }
                     }
                     return Some(frame);
@@ -218,8 +263,8 @@ impl Run<'_> {
         }
     }
 
-    /// Runs one request of a plan. A first read was checked with its command.
-    fn step(&mut self, key: Key, op: Op, is_first: bool) -> Option<Part> {
+    /// Runs one request of a plan. A first read was checked with its command. A removal belongs to the wave `removals`.
+    fn step(&mut self, key: Key, op: Op, is_first: bool, removals: Wave) -> Option<Part> {
         if retry::is_placeholder(&op) {
             return Some(Ok(Reply::Integer(0)));
         }
@@ -239,7 +284,20 @@ impl Run<'_> {
             Op::HashLength => quick_length(Collection::Fields),
             op => paged_removal::failing_early(op),
         };
-        let Response { result, receipt } = (self.request)(key, op)?;
+        let is_pop = Source::of(&op).is_some();
+        let wave = if is_pop {
+            Wave::Second
+        } else if op.only_removes() {
+            removals
+        } else {
+            Wave::First
+        };
+        let Response { result, receipt } = (self.request)(key, op, wave)?;
+        match &result {
+            Ok(Reply::Members(elements)) if is_pop => self.taken.extend_from_slice(elements),
+            Ok(Reply::Pairs(pairs)) if is_pop => self.taken.extend(pairs.iter().map(|(member, _)| member.clone())),
+            _ => {}
+        }
         if is_write && result.is_ok() && !receipt.unchanged {
             self.result.writes += 1;
             self.result.filled.extend(filled);
@@ -247,21 +305,12 @@ impl Run<'_> {
             self.result.reads += 1;
         }
         match result {
+            _ if self.taken.len() > COMMANDS_MAX => None,
             // The collection must be counted in pages.
             Ok(Reply::Value(None)) if is_count => None,
             Ok(reply) if is_whole => Some(Ok(paged_read::sorted(reply))),
             result => Some(result),
         }
-    }
-}
-
-/// Returns true if the next step of `plan` contains a removal.
-fn removes(plan: &Plan) -> bool {
-    let is_removal = |op: &Op| op.only_removes() && !retry::is_placeholder(op);
-    match plan {
-        Plan::One(_, op, _) => is_removal(op),
-        Plan::Many(many) => many.parts.iter().any(|(_, op)| is_removal(op)),
-        Plan::Now(_) | Plan::Walk(_) | Plan::Status(_) => false,
     }
 }
 
@@ -307,7 +356,8 @@ mod tests {
 
     #[test]
     fn a_result_keeps_the_encoding_of_version_9() {
-        let result = ScriptResult { reply: "_\r\n".into(), reads: 2, writes: 3, filled: vec![7] };
-        assert_eq!(&codec::encode(&result)[..], b"\x05\x03_\r\n\x02\x03\x01\x07");
+        let messages = vec![["p", "q", "r"].map(Bytes::from)];
+        let result = ScriptResult { reply: "_\r\n".into(), reads: 2, writes: 3, filled: vec![7], messages };
+        assert_eq!(&codec::encode(&result)[..], b"\x05\x03_\r\n\x02\x03\x01\x07\x01\x01p\x01q\x01r");
     }
 }

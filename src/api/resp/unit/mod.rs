@@ -15,6 +15,7 @@ mod exec;
 mod interpreter;
 mod locks;
 mod order;
+mod publishing;
 mod remote;
 mod route;
 mod runner;

@@ -5,17 +5,20 @@
 use std::mem::take;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 
 use super::interpreter::ScriptResult;
 use super::order::common_slot;
+use super::publishing::ignores_receivers;
 use super::runner::Runner;
 use super::script::{Invocation, own_reply};
 use crate::api::backend::Backend;
 use crate::api::resp::guarantees::Guarantees;
-use crate::api::resp::lua;
 use crate::api::resp::plan::RequestOptions;
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{Answer, Applied, ErrorReply};
+use crate::api::resp::scripts::Venue;
+use crate::api::resp::{lua, pubsub};
 use crate::data::consistency::{Level, Receipt};
 use crate::data::op::{Op, Request, RequestError};
 use crate::data::terms::Terms;
@@ -36,6 +39,31 @@ impl Runner {
         guarantees: &Guarantees,
     ) -> Option<Answer> {
         let terms = self.script_bundle_terms(invocation, source, guarantees)?;
+        if self.server.scripts.venue(&invocation.id, mono_us()) == Venue::Lane
+            && let Some(answer) = self.send_script(invocation, source, terms, Turn::Free { probe: None }).await
+        {
+            return Some(answer);
+        }
+        if self.server.scripts.venue(&invocation.id, mono_us()) != Venue::LaneUnderLocks {
+            return None;
+        }
+        let locks = self.declare(invocation.declared.clone(), None, invocation.terms);
+        if let Err(error) = Box::pin(locks.route.acquire(&self.backend, &self.budget.hung_up)).await {
+            return Some(Err(error.into()));
+        }
+        let lock_id = locks.route.lock_id(invocation.declared.first()?)?;
+        Box::pin(self.send_script(invocation, source, terms, Turn::Held { lock_id, stamp: None })).await
+    }
+
+    /// Sends a script's bundle until it runs. Returns `None` if the owner declines it, which may change the script's venue.
+    async fn send_script(
+        &mut self,
+        invocation: &mut Invocation,
+        source: &Bytes,
+        terms: RequestOptions,
+        mut turn: Turn,
+    ) -> Option<Answer> {
+        let venue = if matches!(turn, Turn::Held { .. }) { Venue::LaneUnderLocks } else { Venue::Lane };
         let is_read_only = invocation.is_read_only;
         let mut call = ScriptCall {
             source: None,
@@ -51,12 +79,12 @@ impl Runner {
             max_age_ms: None,
             session: None,
         };
-        let (mut turn, began_us) = (Turn::Free { probe: None }, mono_us());
+        let began_us = mono_us();
         loop {
             self.check_client().ok()?;
             // The invocation gets its inputs back, because the owner may decline the script.
             (call.keys, call.arguments) = (take(&mut invocation.keys), take(&mut invocation.arguments));
-            let encoded = codec::encode(&(invocation.id, &call));
+            let encoded = codec::encode(&(invocation.id, &call, venue));
             (invocation.keys, invocation.arguments) = (take(&mut call.keys), take(&mut call.arguments));
             let work = Work::Script { declared: invocation.declared.clone(), is_read_only, call: encoded };
             let (verdict, receipt) = self.send_bundle(turn, work, terms).await;
@@ -66,16 +94,20 @@ impl Runner {
                     continue;
                 }
                 Ok(Verdict::Declined(Decline::Unfit)) => {
-                    self.server.scripts.keep_from_lanes(invocation.id, mono_us());
+                    let scripts = &self.server.scripts;
+                    let may_fit = venue == Venue::Lane && ignores_receivers(source, &scripts.brief_meter(u64::MAX));
+                    let next = if may_fit { Venue::LaneUnderLocks } else { Venue::Thread };
+                    scripts.set_venue(invocation.id, next, mono_us());
                     return None;
                 }
+                Ok(Verdict::Declined(_)) if venue == Venue::LaneUnderLocks => return None,
                 Ok(Verdict::Declined(reason)) => {
                     turn = self.next_turn(reason, invocation.declared.first()?, terms, began_us).await?;
                     continue;
                 }
-                Ok(Verdict::Script { reply, failure }) => match codec::decode(&reply, reply.len()) {
-                    Ok(result) => return Some(self.finish_script(result, failure, receipt)),
-                    Err(_) => malformed(),
+                Ok(Verdict::Script { reply, failure }) => match codec::decode(&reply, reply.len()).ok() {
+                    Some(result) => return Some(self.finish_script(result, failure, receipt, terms).await),
+                    None => malformed(),
                 },
                 Ok(Verdict::Results(_)) => malformed(),
                 Err(error) => match ErrorReply::from(error) {
@@ -100,7 +132,7 @@ impl Runner {
             && guarantees.promise().is_none()
             && common_slot(&invocation.declared).is_some()
             && parts.map(|part| part.len() + size_of::<Bytes>()).sum::<usize>() <= CALL_BYTES_MAX
-            && self.server.scripts.may_use_lanes(&invocation.id, mono_us());
+            && self.server.scripts.venue(&invocation.id, mono_us()) != Venue::Thread;
         let (node, key) = (self.backend.member().filter(|_| fits)?, invocation.declared.first()?);
         let mut read = Request { consistency: invocation.terms.consistency, ..Request::new(key.clone(), Op::Exists) };
         let mut terms = Terms::default();
@@ -118,18 +150,38 @@ impl Runner {
     }
 
     /// Returns the reply of a script that has run to its end. With a `failure`, a write has not met its level.
-    fn finish_script(&mut self, result: ScriptResult, failure: Option<RequestError>, receipt: Receipt) -> Answer {
-        let ScriptResult { mut reply, reads, writes, filled } = result;
+    async fn finish_script(
+        &mut self,
+        result: ScriptResult,
+        failure: Option<RequestError>,
+        receipt: Receipt,
+        terms: RequestOptions,
+    ) -> Answer {
+        let ScriptResult { mut reply, reads, writes, filled, messages } = result;
         if reads + writes > 0 {
             self.keep_receipt(receipt, if writes > 0 { writes } else { reads }, writes > 0);
         }
         if let Some(node) = self.backend.member() {
             node.wakeups().record_writes(&filled, mono_us());
         }
-        match failure {
-            Some(error) => Err(in_doubt(ErrorReply::from(error).cause())),
-            None => own_reply(parse_reply(&mut reply).ok_or_else(malformed)?),
+        if let Some(error) = failure {
+            return Err(in_doubt(ErrorReply::from(error).cause()));
         }
+        if !messages.is_empty() {
+            Box::pin(self.publish_held(messages, terms)).await.map_err(|error| in_doubt(error.cause()))?;
+        }
+        own_reply(parse_reply(&mut reply).ok_or_else(malformed)?)
+    }
+
+    /// Publishes a script's messages in one round trip.
+    async fn publish_held(&self, messages: Vec<[Bytes; 3]>, terms: RequestOptions) -> Result<(), ErrorReply> {
+        let mut replies = Vec::new();
+        for arguments in messages {
+            let request = pubsub::request::Request::of("publish", &arguments).ok_or_else(malformed)?;
+            replies.push(request.start(&self.server, terms).await?.reply(None, terms));
+        }
+        join_all(replies).await;
+        Ok(())
     }
 }
 

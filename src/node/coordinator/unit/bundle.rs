@@ -1,7 +1,7 @@
 //! Takes a bundle (`wire::bundle`) from its arrival to its verdict.
 //!
 //! The owner confirms its copy, waits for the keys, and runs all commands in one event (`trial`). The next unit may then use the keys,
-//! while the writes replicate. The verdict follows when each write has met its level or failed.
+//! while the writes replicate, in up to two [`Wave`]s. The verdict follows when each write has met its level or failed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use crate::data::op::{Key, Op, Reply, RequestError, Response};
 use crate::node::coordinator::confirm::confirmation::Confirmation;
 use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
+use crate::node::coordinator::write::build::StoredWrite;
 use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::shortcuts::Shortcut;
@@ -28,6 +29,14 @@ pub(in crate::node::coordinator) const HEARD_US: u64 = 20_000;
 /// A shard forgets all probes once this many await their bundles. Each of those bundles then takes another round trip.
 const PROBES_MAX: usize = 4_096;
 
+/// The time at which a write of a bundle is sent to the other owners.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Wave {
+    First,
+    /// The write removes data that the first wave stores elsewhere, and waits until that wave has met its level.
+    Second,
+}
+
 /// Runs scripts on the thread of a lane.
 pub(crate) trait Interpreter: Send + Sync {
     /// Runs the script of `call` and returns its reply. The script must stop if `request` returns `None`.
@@ -36,7 +45,7 @@ pub(crate) trait Interpreter: Send + Sync {
         call: &Bytes,
         declared: &[Key],
         wall_ms: u64,
-        request: &mut dyn FnMut(Key, Op) -> Option<Response>,
+        request: &mut dyn FnMut(Key, Op, Wave) -> Option<Response>,
     ) -> Result<Bytes, Decline>;
 }
 
@@ -45,7 +54,9 @@ struct Settling {
     running: Box<InFlightRequest>,
     /// The encoded verdict.
     reply: Reply,
+    /// The number of writes in flight.
     open: usize,
+    second_wave: Vec<(usize, StoredWrite)>,
     has_write_receipt: bool,
 }
 
@@ -174,7 +185,7 @@ impl Coordinator {
             && running.bounded.is_none()
             && cx.replica.shortcuts.allows(Shortcut::UnitCall);
         let tried = if may_run { self.try_bundle(cx, &running)? } else { Err(Decline::NotNow) };
-        let Ran { reply, receipt, writes } = match tried {
+        let Ran { reply, receipt, writes, second_wave } = match tried {
             Ok(ran) => ran,
             Err(reason) => return self.decline(cx, running, reason),
         };
@@ -184,6 +195,7 @@ impl Coordinator {
             last_uses.for_each(|command| self.units.release(&command.key, lock_id, cx.now.mono_us));
         }
         if let Some((_, first)) = writes.first()
+            && second_wave.is_empty()
             && writes.iter().all(|(_, write)| write.running.may_reply_to_zone())
         {
             first.running.reply_to_zone(cx, &reply);
@@ -194,11 +206,20 @@ impl Coordinator {
             self.finish(cx, running, Ok(reply))?;
         } else {
             running.stage = Stage::Settling;
-            let settling = Settling { running, reply, open: writes.len(), has_write_receipt: false };
+            let settling = Settling { running, reply, open: writes.len(), second_wave, has_write_receipt: false };
             self.bundles.settling.insert(ticket, settling);
         }
+        self.send_wave(cx, ticket, writes)
+    }
+
+    fn send_wave(
+        &mut self,
+        cx: &mut RequestContext,
+        bundle: Ticket,
+        writes: Vec<(usize, StoredWrite)>,
+    ) -> Result<(), StoreError> {
         for (index, mut write) in writes {
-            write.running.unit.part = Part::Replicating { bundle: ticket, index };
+            write.running.unit.part = Part::Replicating { bundle, index };
             self.send_stored(cx, write)?;
         }
         Ok(())
@@ -239,8 +260,15 @@ impl Coordinator {
                 Verdict::Declined(_) => {}
             }
             settling.reply = verdict.to_reply();
+            // Anti-entropy delivers these removals along with the copies.
+            settling.second_wave.clear();
         }
         settling.open -= 1;
+        if settling.open == 0 && !settling.second_wave.is_empty() {
+            let writes = std::mem::take(&mut settling.second_wave);
+            settling.open = writes.len();
+            return self.send_wave(cx, bundle, writes);
+        }
         if settling.open == 0
             && let Some(Settling { running, reply, .. }) = self.bundles.settling.remove(&bundle)
         {

@@ -5,6 +5,7 @@
 
 use smallvec::SmallVec;
 
+use super::bundle::Wave;
 use super::lock::Part;
 use crate::data::consistency::Receipt;
 use crate::data::id::{OpId, hash64, mix64};
@@ -36,6 +37,8 @@ pub(super) struct Ran {
     pub receipt: Option<Receipt>,
     /// Each write comes with the index of its command.
     pub writes: Vec<(usize, StoredWrite)>,
+    /// The further writes. There are none if `writes` is empty.
+    pub second_wave: Vec<(usize, StoredWrite)>,
 }
 
 enum Stop {
@@ -57,6 +60,8 @@ struct Trial<'a> {
     keys: SmallVec<[Key; 4]>,
     receipt: Option<Receipt>,
     writes: Vec<(usize, StoredWrite)>,
+    /// The indexes of the writes that belong to the second wave.
+    withheld: Vec<usize>,
 }
 
 impl Coordinator {
@@ -68,12 +73,21 @@ impl Coordinator {
     ) -> Result<Result<Ran, Decline>, StoreError> {
         let Some(bundle) = running.bundle() else { return Ok(Err(Decline::Unfit)) };
         let (savepoint, sends) = (cx.replica.savepoint(cx.overlay, running.partition)?, cx.out.sends.len());
-        let (keys, receipt, writes) = (SmallVec::new(), None, Vec::new());
-        let mut trial =
-            Trial { coordinator: self, bundle: running, savepoint, commands: 0, reads: 0, keys, receipt, writes };
+        let (keys, receipt, writes, withheld) = (SmallVec::new(), None, Vec::new(), Vec::new());
+        let mut trial = Trial {
+            coordinator: self,
+            bundle: running,
+            savepoint,
+            commands: 0,
+            reads: 0,
+            keys,
+            receipt,
+            writes,
+            withheld,
+        };
         let reply_max = BYTES_MAX.min(cx.options.message_bytes_max / 2);
         let reply = trial.run(cx, &bundle.work).and_then(|verdict| verdict.to_reply_within(reply_max).ok_or(UNFIT));
-        let Trial { savepoint, commands, reads, keys, receipt, writes, .. } = trial;
+        let Trial { savepoint, commands, reads, keys, receipt, mut writes, withheld, .. } = trial;
         debug_assert_eq!(sends, cx.out.sends.len(), "a trial must send no message");
         match reply {
             Ok(reply) => {
@@ -89,7 +103,9 @@ impl Coordinator {
                     let unused = bundle.work.keys().filter(|key| !keys.contains(*key)).count();
                     cx.stats.add("units_total", (keys.len() + unused) as u64);
                 }
-                Ok(Ok(Ran { reply, receipt, writes }))
+                let waits = withheld.len() < writes.len() && cx.options.planted != InjectedBug::RemovalsOvertakeCopies;
+                let second_wave = writes.extract_if(.., |write| waits && withheld.contains(&write.0)).collect();
+                Ok(Ok(Ran { reply, receipt, writes, second_wave }))
             }
             Err(Stop::Declined(reason)) => {
                 let undone = writes.iter().map(|(_, write)| &write.running);
@@ -114,11 +130,11 @@ impl Trial<'_> {
         };
         let interpreter = self.coordinator.bundles.interpreter.clone().ok_or(NOT_NOW)?;
         let (wall_ms, mut stop) = (cx.now.wall_ms, None);
-        let reply = interpreter.run(call, declared, wall_ms, &mut |key, op| {
+        let reply = interpreter.run(call, declared, wall_ms, &mut |key, op, wave| {
             if stop.is_some() {
                 return None;
             }
-            self.run_call(cx, declared, key, op).map_err(|cause| stop = Some(cause)).ok()
+            self.run_call(cx, declared, key, op, wave).map_err(|cause| stop = Some(cause)).ok()
         });
         match stop {
             Some(stop) => Err(stop),
@@ -131,7 +147,7 @@ impl Trial<'_> {
         let waited_ms = cx.now.mono_us.saturating_sub(self.bundle.started_us) / 1_000;
         let (mut op, delay_ms) = (command.op.clone(), if command.is_timed { waited_ms } else { 0 });
         op.expiry_mut().into_iter().for_each(|at_ms| *at_ms = at_ms.saturating_add(delay_ms));
-        let mut result = self.run_request(cx, command.key.clone(), op, command.op_id)?.result;
+        let mut result = self.run_request(cx, command.key.clone(), op, command.op_id, Wave::First)?.result;
         if let Ok(Reply::Deadline(Some(Some(at_ms)))) = &mut result {
             *at_ms = at_ms.saturating_sub(delay_ms);
         }
@@ -139,16 +155,24 @@ impl Trial<'_> {
     }
 
     /// Runs a request of a script, whose key may be computed. The bundle has the level of its first declared key.
-    fn run_call(&mut self, cx: &mut RequestContext, declared: &[Key], key: Key, op: Op) -> Result<Response, Stop> {
+    fn run_call(
+        &mut self,
+        cx: &mut RequestContext,
+        declared: &[Key],
+        key: Key,
+        op: Op,
+        wave: Wave,
+    ) -> Result<Response, Stop> {
         let policy = |key: &Key| cx.view.policy_of(key).map(|policy| policy.prefix.clone());
         if policy(&key) != declared.first().and_then(policy) {
             return Err(UNFIT);
         }
-        if !self.coordinator.units.admits(&key, self.bundle) {
+        // The bundle has already passed the locks of its declared keys, which its own unit may hold.
+        if !self.coordinator.units.admits(&key, self.bundle) && !declared.contains(&key) {
             return Err(NOT_NOW);
         }
         let op_id = self.bundle.request.op_id.filter(|_| !op.is_read()).map(|id| derived(id, self.commands));
-        self.run_request(cx, key, op, op_id)
+        self.run_request(cx, key, op, op_id, wave)
     }
 
     fn run_request(
@@ -157,12 +181,13 @@ impl Trial<'_> {
         key: Key,
         op: Op,
         op_id: Option<OpId>,
+        wave: Wave,
     ) -> Result<Response, Stop> {
         let (bundle, index) = (self.bundle, self.commands);
-        // The driver puts the elements of a failed pop back, so it must know that outcome before a later command uses them.
-        let is_pop = op.only_removes() && Decoded::new(&op).operation(&op).is_pop();
+        // Only a driver that has sent a pop by itself can put its elements back, so a bundle must store them elsewhere.
+        let may_lose_elements = wave == Wave::First && op.only_removes() && Decoded::new(&op).operation(&op).is_pop();
         if index >= COMMANDS_MAX
-            || is_pop
+            || may_lose_elements
             || slot(&key.bytes) != slot(&bundle.request.key.bytes)
             || cx.view.is_serial(&key)
             || bundle.needs.is_read() && !op.is_read()
@@ -194,7 +219,7 @@ impl Trial<'_> {
         let request = Request { consistency, timeout_us, op_id, fresh: true, remember: false, ..Request::new(key, op) };
         let response = match self.start(cx, request).map_err(Stop::Failed)?.ok_or(NOT_NOW)? {
             Done::Answered(response) => self.take_response(cx, response)?,
-            Done::Stored(write) => self.take_write(index, write)?,
+            Done::Stored(write) => self.take_write(index, write, wave)?,
         };
         if self.savepoint.bytes_since(cx.overlay) > BYTES_MAX { Err(UNFIT) } else { Ok(response) }
     }
@@ -233,10 +258,11 @@ impl Trial<'_> {
         Ok(response)
     }
 
-    fn take_write(&mut self, index: usize, write: StoredWrite) -> Result<Response, Stop> {
+    fn take_write(&mut self, index: usize, write: StoredWrite, wave: Wave) -> Result<Response, Stop> {
         let receipt = Receipt { unchanged: !write.has_effect(), ..Receipt::default() };
         // A write loses its confirmation if its anchor is doubtful.
         let reply = write.running.confirmed.is_some().then(|| write.reply.clone());
+        self.withheld.extend((wave == Wave::Second && write.has_effect()).then_some(index));
         self.writes.push((index, write));
         Ok(Response { result: Ok(reply.ok_or(NOT_NOW)?), receipt })
     }

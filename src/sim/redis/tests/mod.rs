@@ -2,6 +2,7 @@
 //! the method and the columns.
 
 mod cluster;
+mod scripts;
 mod stamps;
 mod zones;
 
@@ -225,6 +226,7 @@ fn a_job_stays_in_its_queue_if_the_owner_dies_while_a_script_takes_it() {
     for script in [
         "local job = redis.call('LPOP', KEYS[1]) redis.call('INCR', KEYS[2]) return job",
         "return redis.call('LMOVE', KEYS[1], KEYS[2], 'LEFT', 'RIGHT')",
+        "local job = redis.call('LPOP', KEYS[1]) if job then redis.call('SADD', KEYS[2], job) end return job",
     ] {
         let mut cluster = Cluster::start();
         let queue = (0..100).map(|number| format!("{{{number}}}")).find(|tag| cluster.rank(tag) == Some(1)).unwrap();

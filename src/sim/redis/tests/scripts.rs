@@ -1,0 +1,56 @@
+//! The scripts of job queues run in their owner's lane, so their number of requests does not depend on their calls.
+
+use super::cluster::Cluster;
+use super::{array, bulk, encode};
+
+/// The calls with which BullMQ completes one job and takes the next. `ARGV[1]` is the previous job.
+const NEXT_JOB: &str = "local r, q = redis.call, KEYS[1] local old = q .. ARGV[1] \
+    r('EXISTS', old) r('SCARD', old .. 'children') r('ZCARD', old .. 'failed') r('GET', old .. 'lock') \
+    r('DEL', old .. 'lock') r('SREM', q .. 'stalled', ARGV[1]) r('HMGET', old, 'parent', 'deid') \
+    r('LREM', q .. 'active', -1, ARGV[1]) r('XTRIM', q .. 'events', 'MAXLEN', '~', 10000) r('HINCRBY', old, 'atm', 1) \
+    r('ZADD', q .. 'completed', 5, ARGV[1]) r('HSET', old, 'finishedOn', 5) r('XADD', q .. 'events', '*', 'done', old) \
+    r('ZRANGEBYSCORE', q .. 'delayed', 0, 9, 'LIMIT', 0, 1000) r('ZPOPMIN', q .. 'prioritized') \
+    r('RPOPLPUSH', q .. 'empty', q .. 'active') local job = r('RPOPLPUSH', q, q .. 'active') \
+    r('SET', q .. job .. 'lock', 'token', 'PX', 30000) r('XADD', q .. 'events', 'MAXLEN', '~', 10000, '*', 'active', job) \
+    r('HMSET', q .. job, 'processedOn', 5) r('HINCRBY', q .. job, 'ats', 1) r('ZADD', q .. 'marker', 0, '0') \
+    r('HGETALL', q .. job) return job";
+
+/// Takes three jobs with `script` through the owner with the position `rank`. Returns the requests for the last.
+fn requests(cluster: &mut Cluster, script: &str, rank: usize) -> usize {
+    let mut tags = (0..1_000).map(|number| format!("{{{}:{number}}}", cluster.now_us()));
+    let queue = tags.find(|tag| cluster.rank(tag) == Some(rank)).unwrap();
+    let eval = |previous: &str| array(&["EVAL", script, "1", &queue, previous]);
+    assert_eq!(cluster.exchange_slowly(&encode(&format!("LPUSH {queue} a b c d"))), ":4\r\n");
+    // The first calls take the script to the node and to the owner.
+    assert_eq!(cluster.exchange_slowly(&eval("none")), bulk("a"), "{script}");
+    assert_eq!(cluster.exchange_slowly(&eval("a")), bulk("b"), "{script}");
+    let mut connections = [cluster.connect()];
+    let (outputs, counts) = cluster.exchange(&mut connections, &[eval("b")]);
+    assert_eq!(outputs, [bulk("c")], "{script}");
+    let (outputs, _) = cluster.exchange(&mut connections, &[encode(&format!("LRANGE {queue} 0 -1"))]);
+    assert_eq!(outputs, [encode("d")], "{script}");
+    counts.requests
+}
+
+#[test]
+fn a_script_that_moves_a_job_is_one_bundle() {
+    let mut cluster = Cluster::start();
+    let by_hand = "local job = redis.call('RPOP', KEYS[1]) redis.call('ZADD', KEYS[1] .. 'z', 1, job) \
+        redis.call('SADD', KEYS[1] .. 's', redis.call('ZPOPMIN', KEYS[1] .. 'z')[1]) return job";
+    for script in [NEXT_JOB, by_hand] {
+        // On a quiet link, the second owner gets a refusal from its own lane, and probes the first.
+        assert_eq!([0, 1].map(|rank| requests(&mut cluster, script, rank)), [1, 3], "{script}");
+    }
+}
+
+#[test]
+fn a_script_that_publishes_is_one_bundle_under_its_lock() {
+    let (mut cluster, script) = (Cluster::start(), NEXT_JOB.replace("return job", "r('PUBLISH', q, job) return job"));
+    assert_eq!([0, 1].map(|rank| requests(&mut cluster, &script, rank)), [3, 3]);
+}
+
+#[test]
+fn a_script_that_only_returns_its_job_leaves_the_pop_to_the_driver() {
+    let script = "local job = redis.call('RPOP', KEYS[1]) redis.call('SET', KEYS[1] .. 'busy', 1) return job";
+    assert!(requests(&mut Cluster::start(), script, 0) > 3);
+}
