@@ -58,7 +58,7 @@ async fn line(
     kind: Kind,
 ) -> Result<Option<String>, CliError> {
     let is_json = args.connect.output == Output::Json;
-    // A scan reports lists, sorted sets and HyperLogLogs as hashes.
+    // A scan reports lists, streams, sorted sets and HyperLogLogs as hashes.
     let found = match kind == Kind::Hash && (is_json || args.type_name.is_some()) {
         true => queue.run(|| client.types(key)).await?.value.first().copied(),
         false => Some(Type::from(kind)),

@@ -75,6 +75,7 @@ pub(crate) mod serial;
 pub(crate) mod session;
 pub mod shard;
 pub(crate) mod shortcuts;
+pub(crate) mod stream_copy;
 pub(crate) mod types;
 pub(crate) mod users;
 

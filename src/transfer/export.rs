@@ -30,6 +30,7 @@ use crate::data::list::End;
 use crate::data::op::{Key, Kind, RequestError};
 use crate::data::sorted::Selection;
 use crate::data::types::Type;
+use crate::node::stream_copy::{Piece, StreamReader};
 use crate::wire::message::{GLANCE, PAGE_PLACES};
 
 /// The number of keys requested per scan page.
@@ -181,6 +182,7 @@ type Page = (Option<Content>, Option<Cursor>);
 enum Content {
     Part(Part),
     List(ListPart),
+    Stream(Piece),
 }
 
 /// The start of a page.
@@ -190,11 +192,12 @@ struct Cursor {
     position: u64,
     /// The cursor of a list.
     after: Option<Bytes>,
+    stream: StreamReader,
 }
 
 impl Cursor {
     fn at(position: u64) -> Self {
-        Self { position, after: None }
+        Self { position, ..Self::default() }
     }
 }
 
@@ -206,7 +209,7 @@ async fn read(
     listed: Kind,
     lines: &mpsc::Sender<String>,
 ) -> Result<Sent, ClientError> {
-    // A scan reports a list, a sorted set or a HyperLogLog as a hash. The loop then finds the exact type.
+    // A scan reports a list, a stream, a sorted set or a HyperLogLog as a hash. The loop then finds the exact type.
     let (mut kind, mut changes) = (Type::from(listed), 0);
     let (first, held) = loop {
         let (first, held) = tokio::join!(
@@ -265,7 +268,7 @@ fn may_hide_types((part, next): &Page) -> bool {
         }
 }
 
-/// Adds to `kinds` the key's types that [`Client::types`] has missed. Lists, sorted sets and HyperLogLogs are
+/// Adds to `kinds` the key's types that [`Client::types`] has missed. Lists, streams, sorted sets and HyperLogLogs are
 /// stored as hash rows, and that call reads only the first [`GLANCE`] of those rows.
 async fn add_hidden_types(
     client: &Client,
@@ -273,7 +276,7 @@ async fn add_hidden_types(
     key: &Bytes,
     kinds: &mut Vec<Type>,
 ) -> Result<(), ClientError> {
-    for kind in [Type::Hash, Type::List, Type::SortedSet, Type::HyperLogLog] {
+    for kind in [Type::Hash, Type::List, Type::Stream, Type::SortedSet, Type::HyperLogLog] {
         if kinds.contains(&kind) {
             continue;
         }
@@ -287,11 +290,12 @@ async fn add_hidden_types(
     Ok(())
 }
 
-/// Returns true if the key holds a value of type `kind`, which is a hash, a list, a sorted set or a HyperLogLog.
+/// Returns true if the key holds a value of type `kind`, which is stored as hash rows.
 async fn holds(client: &Client, key: &Bytes, kind: Type) -> Result<bool, ClientError> {
     match kind {
         Type::Hash => has_hash_fields(client, key).await,
         Type::List => client.list_length(key).await.map(|length| length.value > 0),
+        Type::Stream => stream_page(client, key, StreamReader::default()).await.map(|(head, _)| head.is_some()),
         Type::SortedSet => client.sorted_range(key, Selection::lowest(1)).await.map(|one| !one.value.is_empty()),
         _ => client.hyperloglog(key).await.map(|sketch| sketch.value.is_some()),
     }
@@ -351,6 +355,7 @@ async fn page(client: &Client, key: &Bytes, kind: Type, cursor: Cursor) -> Resul
     let from = cursor.position;
     let (part, next) = match kind {
         Type::List => return list_page(client, key, cursor).await,
+        Type::Stream => return stream_page(client, key, cursor.stream).await,
         Type::String => (client.get(key).await?.value.map(Part::String), None),
         Type::Set => {
             let mut page = client.set_page(key, from, PAGE_PLACES).await?.value;
@@ -377,9 +382,20 @@ async fn page(client: &Client, key: &Bytes, kind: Type, cursor: Cursor) -> Resul
 async fn list_page(client: &Client, key: &Bytes, cursor: Cursor) -> Result<Page, ClientError> {
     let offset = if cursor.after.is_some() { cursor.position } else { 0 };
     let page = client.list_page(key, End::Left, cursor.after, PAGE_PLACES).await?.value;
-    let next = page.next.map(|after| Cursor { position: offset + page.elements.len() as u64, after: Some(after) });
+    let next = page.next.map(|after| Cursor { after: Some(after), ..Cursor::at(offset + page.elements.len() as u64) });
     let list = ListPart { elements: page.elements, offset: Some(offset) };
     Ok(((!list.elements.is_empty()).then_some(Content::List(list)), next))
+}
+
+async fn stream_page(client: &Client, key: &Bytes, mut stream: StreamReader) -> Result<Page, ClientError> {
+    while let Some(op) = stream.request() {
+        let reply = client.request(key, op).await?.value;
+        let unexpected = |_| ClientError::UnexpectedReply { wanted: "a part of a stream", got: format!("{reply:?}") };
+        if let Some(piece) = stream.accept(&reply).map_err(unexpected)? {
+            return Ok((Some(Content::Stream(piece)), Some(Cursor { stream, ..Cursor::default() })));
+        }
+    }
+    Ok((None, None))
 }
 
 /// Returns true if the read failed because the key now holds only other types.
@@ -395,6 +411,7 @@ fn records(key: &Bytes, content: Content, mixes: bool, deadline: Option<Option<u
     Some(match content {
         Content::Part(part) => Item { parts: vec![part], ..item }.pieces().into_iter().map(Record::from).collect(),
         Content::List(list) => vec![Record { list: Some(list), ..item.into() }],
+        Content::Stream(piece) => vec![Record { stream: Some(piece), ..item.into() }],
     })
 }
 

@@ -7,6 +7,7 @@ pub(crate) mod from_redis;
 pub(crate) mod import;
 pub(crate) mod journal;
 pub(crate) mod ndjson;
+mod ndjson_streams;
 mod ndjson_types;
 pub(crate) mod overload;
 pub(crate) mod record;

@@ -9,7 +9,7 @@
 //!  {"db":3,"key":"a","string":"x"}
 //! ```
 //!
-//! `"db"` is the key's namespace. An export omits it for namespace 0. `record` reads it, and the fields of lists.
+//! `"db"` is the key's namespace. An export omits it for namespace 0. `record` reads it, and the fields of lists and streams.
 //!
 //! Bytes that are not UTF-8 are written as `{"base64":"..."}` wherever a string is allowed. A hash with such a field
 //! name is written as pairs: `"hash":[[field, value], ...]`. An integer may replace its decimal string. One record may
@@ -54,6 +54,7 @@ const FIELDS: &[&str] = &[
     "hash",
     "list",
     "list_offset",
+    "stream",
     "zset",
     "hyperloglog",
     "siblings",
@@ -104,23 +105,24 @@ pub struct Step {
 
 impl Item {
     /// Parses one JSON record. The error message names the invalid field and the accepted forms. An item has no
-    /// namespace and no list, so a record with a list or with a namespace other than 0 is an error.
+    /// namespace, list or stream, so a record with a list, with a stream or with a namespace other than 0 is an error.
     pub fn parse(line: &str) -> Result<Self, String> {
         match Record::parse(line)? {
             Record { list: Some(_), .. } => Err("list: only `tidewater import` reads lists".into()),
+            Record { stream: Some(_), .. } => Err("stream: only `tidewater import` reads streams".into()),
             Record { namespace: None | Some(Namespace(0)), item, .. } => Ok(item),
             _ => Err("db: only `tidewater import` reads records of other databases than 0".into()),
         }
     }
 
-    /// Reads the fields of a record, except for its namespace and its list.
+    /// Reads the fields of a record, except for its namespace, its list and its stream.
     pub(super) fn from_fields(fields: &Map<String, Value>) -> Result<Self, String> {
         let mut item = Self { key: Bytes::new(), parts: Vec::new(), mixes: false, expire_at_ms: None };
         let key = fields.get("key").ok_or("the object has no \"key\"")?;
         item.key = named("key", bytes_of_json(key))?;
         for (name, value) in fields {
             let part = match name.as_str() {
-                "key" | "db" | "list" | "list_offset" => continue,
+                "key" | "db" | "list" | "list_offset" | "stream" => continue,
                 known if value.is_null() && FIELDS.contains(&known) => continue,
                 "expire_at_ms" => {
                     let at_ms = whole_number(value).ok_or("expire_at_ms: use whole milliseconds since 1970")?;

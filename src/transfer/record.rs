@@ -1,4 +1,4 @@
-//! A whole import or export record: an [`Item`], and the namespace and list that this released type has no field for.
+//! A whole import or export record: an [`Item`], and the namespace, list and stream that this released type has no field for.
 //!
 //! ```text
 //!  {"key":"q","list":["a","b"]}                    appends, once per journal
@@ -12,16 +12,18 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use super::ndjson::{self, CHUNK_BYTES, CHUNK_ITEMS, Item, Step, chunks, whole_number};
+use super::ndjson_streams;
 use crate::admin::format::json_bytes;
 use crate::data::id::Namespace;
 use crate::data::list::{End, ListOp};
 use crate::data::op::Op;
 use crate::data::types::Type;
+use crate::node::stream_copy::Piece;
 
 /// The largest `list_offset`. It is the largest number that every JSON library represents exactly.
 const OFFSET_MAX: u64 = 1 << 53;
 const NO_VALUE: &str =
-    "the object holds no value: give string, counter, set, hash, list, zset, hyperloglog, siblings or flag";
+    "the object holds no value: give string, counter, set, hash, list, stream, zset, hyperloglog, siblings or flag";
 
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Record {
@@ -29,6 +31,7 @@ pub(crate) struct Record {
     pub namespace: Option<Namespace>,
     pub item: Item,
     pub list: Option<ListPart>,
+    pub stream: Option<Piece>,
 }
 
 /// Consecutive elements of a list.
@@ -60,7 +63,7 @@ impl ListPart {
 
 impl From<Item> for Record {
     fn from(item: Item) -> Self {
-        Self { namespace: None, item, list: None }
+        Self { namespace: None, item, list: None, stream: None }
     }
 }
 
@@ -79,17 +82,19 @@ impl Record {
         let offset = |offset| {
             whole_number(offset).filter(|at| *at <= OFFSET_MAX).ok_or("list_offset: use a whole number from 0 to 2^53")
         };
+        let stream = field("stream").map(ndjson_streams::parse).transpose().map_err(|why| format!("stream: {why}"))?;
         let list = match (field("list"), field("list_offset").map(offset).transpose()?) {
             (Some(list), offset) => {
                 Some(ListPart { elements: ndjson::list(list).map_err(|why| format!("list: {why}"))?, offset })
             }
             (None, Some(_)) => return Err("list_offset: the record has no list".into()),
-            (None, None) if item.parts.is_empty() => return Err(NO_VALUE.into()),
+            (None, None) if item.parts.is_empty() && stream.is_none() => return Err(NO_VALUE.into()),
             (None, None) => None,
         };
         item.mixes |= list.is_some() && !item.parts.is_empty();
+        item.mixes |= stream.is_some() && (list.is_some() || !item.parts.is_empty());
         let namespace = |db| whole_number(db).and_then(Namespace::numbered).ok_or("db: use a number from 0 to 15");
-        Ok(Self { namespace: field("db").map(namespace).transpose()?, item, list })
+        Ok(Self { namespace: field("db").map(namespace).transpose()?, item, list, stream })
     }
 
     /// Serialises the record as one line of JSON, without a line terminator.
@@ -99,6 +104,7 @@ impl Record {
             fields.insert("list".into(), elements.iter().map(|element| json_bytes(element)).collect());
             fields.extend(offset.map(|offset| ("list_offset".into(), offset.into())));
         }
+        fields.extend(self.stream.as_ref().map(|piece| ("stream".into(), ndjson_streams::to_json(piece))));
         Value::Object(fields).to_string()
     }
 
@@ -106,24 +112,31 @@ impl Record {
         self.list.as_ref()?.offset
     }
 
+    /// Returns the type of a value that the record holds besides its item.
+    fn further_type(&self) -> Option<Type> {
+        self.list.as_ref().map(|_| Type::List).or(self.stream.as_ref().map(|_| Type::Stream))
+    }
+
     /// Like [`Item::order_matters`], for the whole record.
     pub fn order_matters(&self) -> bool {
-        self.list.is_some() || self.item.order_matters()
+        self.further_type().is_some() || self.item.order_matters()
     }
 
     /// Returns true if the record can be added to a key that holds a value of type `held`.
     pub fn fits_type(&self, held: Type) -> bool {
-        if self.list.is_some() { self.item.mixes || held == Type::List } else { self.item.fits_type(held) }
+        self.further_type().map_or_else(|| self.item.fits_type(held), |own| self.item.mixes || held == own)
     }
 
     /// Like [`Item::shared_deadline`], for the whole record.
     pub fn shared_deadline(&self) -> Option<u64> {
-        if self.list.is_some() { self.item.expire_at_ms } else { self.item.shared_deadline() }
+        if self.further_type().is_some() { self.item.expire_at_ms } else { self.item.shared_deadline() }
     }
 
     /// Like [`Item::steps`], for the whole record.
     pub fn steps(&self, end_ms: Option<u64>) -> Vec<Step> {
         let step = |op| Step { op, once: self.list_offset().is_none(), mixes: self.item.mixes };
-        self.list.iter().flat_map(ListPart::writes).map(step).chain(self.item.steps(end_ms)).collect()
+        let stream = self.stream.iter().flat_map(|piece| piece.writes(CHUNK_BYTES));
+        let stream = stream.map(|op| Step { op, once: false, mixes: self.item.mixes });
+        self.list.iter().flat_map(ListPart::writes).map(step).chain(stream).chain(self.item.steps(end_ms)).collect()
     }
 }

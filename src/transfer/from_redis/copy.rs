@@ -13,8 +13,10 @@ use crate::client::{Client, ClientError, ErrorKind};
 use crate::data::hyperloglog::SketchOp;
 use crate::data::op::{Condition, DeadlineCondition, Op, RequestError, SetExpiry};
 use crate::data::sorted::{ScoreRule, SortedOp, parse_score};
+use crate::data::stream::{Head, StreamId, StreamOp};
 use crate::data::types::names_reserved_field;
 use crate::net::entropy;
+use crate::node::stream_copy::{GroupPart, Piece};
 use crate::transfer::ndjson::{CHUNK_BYTES, CHUNK_ITEMS, chunks};
 use crate::transfer::record::ListPart;
 use crate::wire::codec::MESSAGE_BYTES_MAX;
@@ -28,6 +30,7 @@ const ORDINARY_BYTES_MAX: usize = FRAME_BYTES_MAX_DEFAULT - (64 << 10);
 const LIST_PAGE: usize = 1_000;
 const LIST_OVERLAP: usize = 8;
 const NO_LISTS: &str = "lists need cluster version 7: upgrade the nodes, and run `tidewater upgrade finalize`";
+const NO_STREAMS: &str = "streams need cluster version 9: upgrade the nodes, and run `tidewater upgrade finalize`";
 const LIST_MOVED: &str = "the list's elements moved during the copy: stop its producers and consumers, and copy again";
 const PAUSE_BASE: Duration = Duration::from_millis(200);
 const PAUSE_CAP: Duration = Duration::from_secs(5);
@@ -124,6 +127,13 @@ impl Copier<'_> {
             "set" => self.copy_collection(key, Collection::Set).await,
             "hash" => self.copy_collection(key, Collection::Hash).await,
             "list" => self.copy_list(key).await,
+            "stream" => match self.copy_stream(key).await {
+                // `XINFO` replies with an error if the key is missing.
+                Err(NotCopied::NotTaken(_)) if matches!(self.source.is_gone(key).await, Ok(true)) => {
+                    Err(NotCopied::Gone)
+                }
+                copied => copied,
+            },
             "zset" => self.copy_collection(key, Collection::SortedSet).await,
             other => Err(NotCopied::NotTaken(format!("Tidewater has no type {}", format::text(other.as_bytes())))),
         }
@@ -199,6 +209,57 @@ impl Copier<'_> {
         }
         self.expire(key, self.expiry(self.source.lifetime(key).await?)?).await?;
         Ok(size)
+    }
+
+    async fn copy_stream(&self, key: &Bytes) -> Result<u64, NotCopied> {
+        if let Err(error) = self.target.mixing_kinds(true).request(key, StreamOp::Length.into_op()).await
+            && error.is_unknown_type()
+        {
+            return Err(NotCopied::NotTaken(NO_STREAMS.into()));
+        }
+        // The groups come first, so that none has passed an entry that the copy lacks.
+        let groups = self.source.groups(key).await?;
+        let (head, removed) = self.source.stream_head(key).await?;
+        self.replace(key, self.copy_pieces(key, head, removed + 1, groups)).await
+    }
+
+    /// Copies a stream up to the last ID of `head`. Its first entry gets the number `ordinal`.
+    async fn copy_pieces(
+        &self,
+        key: &Bytes,
+        head: Head,
+        mut ordinal: u64,
+        groups: Vec<GroupPart>,
+    ) -> Result<u64, NotCopied> {
+        self.write_piece(key, Piece::Head(head), 0).await?;
+        let (mut next, mut size) = (Some(StreamId::MIN), 0);
+        while let Some(low) = next {
+            let entries = self.source.stream_entries(key, [low, head.last_id], ordinal).await?;
+            let page_bytes: usize = entries.iter().map(|entry| entry.value.len()).sum();
+            next = entries.last().and_then(|last| last.id.successor());
+            ordinal += entries.len() as u64;
+            size += page_bytes as u64;
+            self.write_piece(key, Piece::Entries(entries), page_bytes).await?;
+        }
+        for group in groups {
+            let mut next = Some(StreamId::MIN);
+            while let Some(low) = next {
+                let pending = self.source.pending(key, &group.name, [low, head.last_id], self.target.time_ms()).await?;
+                next = pending.last().and_then(|last| last.id.successor());
+                self.write_piece(key, Piece::Group(GroupPart { pending, ..group.clone() }), 0).await?;
+            }
+            let consumers = self.source.consumers(key, &group.name, self.target.time_ms()).await?;
+            self.write_piece(key, Piece::Group(GroupPart { consumers, ..group }), 0).await?;
+        }
+        self.expire(key, self.expiry(self.source.lifetime(key).await?)?).await?;
+        Ok(size)
+    }
+
+    async fn write_piece(&self, key: &Bytes, piece: Piece, bytes: usize) -> Result<(), ClientError> {
+        for op in piece.writes(CHUNK_BYTES) {
+            self.write(key, op, bytes).await?;
+        }
+        Ok(())
     }
 
     /// Deletes `key` and runs `fill`, which copies it in several writes. If the key turns out to be gone or is not

@@ -1,6 +1,6 @@
 //! Reads a running Redis server or Redis Cluster. This is the only module that uses the `redis` crate.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,12 +13,15 @@ use redis::{
 use super::info::Info;
 use crate::admin::CliError;
 use crate::data::collect::CollectTree;
+use crate::data::stream::{Entry, Head, StreamId};
+use crate::data::stream_group::{Consumer, Pending};
+use crate::node::stream_copy::GroupPart;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The `COUNT` hint of each `SCAN`. A resumed import copies about this many keys again.
 const KEYS_PER_PAGE: usize = 500;
-/// The `COUNT` hint of each `SSCAN`, `HSCAN` and `ZSCAN`.
+/// The `COUNT` hint of each `SSCAN`, `HSCAN` and `ZSCAN`, and the size of a page of a stream.
 const ENTRIES_PER_PAGE: usize = 200;
 
 /// The address and credentials of a Redis server. The type has no `Debug`, so that the password cannot reach a log.
@@ -292,6 +295,74 @@ impl Reader {
         Ok(elements.into_iter().map(Bytes::from).collect())
     }
 
+    /// Returns a stream's head, and the number of entries that were removed from it. Redis counts those from version 7.
+    pub(super) async fn stream_head(&self, key: &[u8]) -> Result<(Head, u64), ReadError> {
+        let info: Fields = self.query(redis::cmd("XINFO").arg("STREAM").arg(key)).await?;
+        let length: u64 = field(&info, "length")?;
+        let head = Head {
+            last_id: stream_id(field(&info, "last-generated-id")?)?,
+            entries_added: field(&info, "entries-added").unwrap_or(length),
+            max_deleted_id: field(&info, "max-deleted-entry-id").and_then(stream_id).unwrap_or_default(),
+        };
+        Ok((head, head.entries_added.saturating_sub(length)))
+    }
+
+    /// Returns a page of the entries between two IDs, and numbers them from `ordinal` on.
+    pub(super) async fn stream_entries(
+        &self,
+        key: &[u8],
+        ends: [StreamId; 2],
+        ordinal: u64,
+    ) -> Result<Vec<Entry>, ReadError> {
+        let [low, high] = ends.map(|id| id.to_string());
+        let page: Vec<(String, Vec<Vec<u8>>)> =
+            self.query(redis::cmd("XRANGE").arg(key).arg(low).arg(high).arg("COUNT").arg(ENTRIES_PER_PAGE)).await?;
+        let entries = (ordinal..).zip(page).map(|(ordinal, (id, fields))| {
+            stream_id(id).map(|id| Entry::new(id, ordinal, &Vec::from_iter(fields.into_iter().map(Bytes::from))))
+        });
+        entries.collect()
+    }
+
+    /// Returns a stream's groups, without their consumers and pending entries.
+    pub(super) async fn groups(&self, key: &[u8]) -> Result<Vec<GroupPart>, ReadError> {
+        let groups: Vec<Fields> = self.query(redis::cmd("XINFO").arg("GROUPS").arg(key)).await?;
+        let group = |info: &Fields| -> Result<GroupPart, ReadError> {
+            let (name, start) = (field::<Vec<u8>>(info, "name")?.into(), stream_id(field(info, "last-delivered-id")?)?);
+            Ok(GroupPart { name, start, entries_read: field(info, "entries-read").ok(), ..GroupPart::default() })
+        };
+        groups.iter().map(group).collect()
+    }
+
+    /// Returns a group's consumers. Their times count back from `now_ms`, so that Redis's clock does not matter.
+    pub(super) async fn consumers(&self, key: &[u8], group: &[u8], now_ms: u64) -> Result<Vec<Consumer>, ReadError> {
+        let consumers: Vec<Fields> = self.query(redis::cmd("XINFO").arg("CONSUMERS").arg(key).arg(group)).await?;
+        let time = |ago_ms: i64| u64::try_from(ago_ms).ok().map(|ago_ms| now_ms.saturating_sub(ago_ms));
+        let consumer = |info: &Fields| -> Result<Consumer, ReadError> {
+            let (name, idle_ms) = (field::<Vec<u8>>(info, "name")?.into(), field::<i64>(info, "idle")?);
+            let active_ms = time(field(info, "inactive").unwrap_or(idle_ms));
+            Ok(Consumer { name, seen_ms: time(idle_ms).unwrap_or(now_ms), active_ms, pending: 0 })
+        };
+        consumers.iter().map(consumer).collect()
+    }
+
+    /// Returns a page of a group's pending entries between two IDs. Their times count back from `now_ms`.
+    pub(super) async fn pending(
+        &self,
+        key: &[u8],
+        group: &[u8],
+        ends: [StreamId; 2],
+        now_ms: u64,
+    ) -> Result<Vec<Pending>, ReadError> {
+        let [low, high] = ends.map(|id| id.to_string());
+        let page: Vec<(String, Vec<u8>, u64, u64)> =
+            self.query(redis::cmd("XPENDING").arg(key).arg(group).arg(low).arg(high).arg(ENTRIES_PER_PAGE)).await?;
+        let pending = page.into_iter().map(|(id, consumer, idle_ms, deliveries)| {
+            let delivered_ms = now_ms.saturating_sub(idle_ms);
+            stream_id(id).map(|id| Pending { id, consumer: consumer.into(), delivered_ms, deliveries })
+        });
+        pending.collect()
+    }
+
     async fn info(&self) -> Result<Info, CliError> {
         let text: Vec<u8> = self.query(&redis::cmd("INFO")).await?;
         Ok(Info::parse(&String::from_utf8_lossy(&text)))
@@ -304,7 +375,7 @@ impl Reader {
     fn classify(&self, error: RedisError) -> ReadError {
         let text = describe(&error);
         // A pipeline reports the errors of its commands only in its text.
-        match ["WRONGTYPE", "NOPERM", "NoPerm"].iter().any(|code| text.contains(code)) {
+        match ["WRONGTYPE", "NOPERM", "NoPerm", "NOGROUP", "no such key"].iter().any(|code| text.contains(code)) {
             true => ReadError::Key(format!("Redis at {} refused: {text}", self.label)),
             false => ReadError::Source(self.failed(&text)),
         }
@@ -313,6 +384,18 @@ impl Reader {
     fn failed(&self, why: &str) -> CliError {
         CliError::failed(format!("cannot read from Redis at {}: {why}", self.label))
     }
+}
+
+/// One map in a reply to `XINFO`.
+type Fields = HashMap<String, Value>;
+
+fn field<T: redis::FromRedisValue>(fields: &Fields, name: &str) -> Result<T, ReadError> {
+    let value = fields.get(name).and_then(|value| redis::from_redis_value_ref(value).ok());
+    value.ok_or_else(|| ReadError::Key(format!("Redis's reply to XINFO has no valid {name}")))
+}
+
+fn stream_id(text: String) -> Result<StreamId, ReadError> {
+    StreamId::parse(text.as_bytes()).ok_or_else(|| ReadError::Key(format!("Redis returned the invalid ID {text}")))
 }
 
 /// Returns the text of `error`, with the remedy if a certificate is the cause.

@@ -117,7 +117,9 @@ impl Decoder {
         let head = String::from_utf8_lossy(&head);
         let mentions = |field: &str| head.contains(&format!("\"{field}\":"));
         mentions("key")
-            && ["string", "counter", "set", "hash", "list", "zset", "siblings", "flag"].into_iter().any(mentions)
+            && ["string", "counter", "set", "hash", "list", "stream", "zset", "siblings", "flag"]
+                .into_iter()
+                .any(mentions)
     }
 
     /// Writes the records to `out`, one per line. NDJSON is copied unchanged. With [`Framing::Json`], a record larger

@@ -1,13 +1,15 @@
 //! Checks the offsets of a list's records against each other, so that no record removes or overwrites another's elements.
+//! Likewise, a stream's head must not follow its other records.
 //!
 //! The check reads only the input, so a resumed or repeated import reaches the same verdicts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 
+use crate::node::stream_copy::Piece;
 use crate::transfer::record::ListPart;
 
-/// The reason why a record with a `list_offset` must not be written.
+/// The reason why a record with a `list_offset` or a stream's head must not be written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum ListConflict {
     #[error(
@@ -20,6 +22,11 @@ pub(super) enum ListConflict {
          list_offset to the number of elements before the record, or remove it to append the elements"
     )]
     Overlap { offset: u64, first: u64, last: u64 },
+    #[error(
+        "last_id would remove the entries and groups that earlier records of this input wrote: put this record before \
+         the key's others, and import the file with --afresh"
+    )]
+    LateHead,
 }
 
 /// The part of a list that one record writes.
@@ -34,6 +41,8 @@ struct Range {
 #[derive(Default)]
 pub(super) struct ListRanges {
     ranges: BTreeMap<(u64, u64), Range>,
+    /// The hashes of the keys for which the input has had entries or groups of a stream.
+    streams: BTreeSet<u64>,
     hasher: RandomState,
     source: usize,
 }
@@ -42,6 +51,16 @@ impl ListRanges {
     /// Begins the next input file, which may replace a list that an earlier file holds in a single record.
     pub(super) fn next_source(&mut self) {
         self.source += 1;
+    }
+
+    /// Accepts the next record of the stream whose key has the hash `key`, unless it would remove the earlier ones.
+    pub(super) fn admit_stream(&mut self, key: u64, piece: &Piece) -> Result<(), ListConflict> {
+        if !matches!(piece, Piece::Head(_)) {
+            self.streams.insert(key);
+        } else if self.streams.contains(&key) {
+            return Err(ListConflict::LateHead);
+        }
+        Ok(())
     }
 
     /// Accepts the next record of the list whose key has the hash `key`, unless it conflicts with an earlier record.

@@ -399,6 +399,8 @@ impl Import {
     ) {
         let conflict =
             record.list.as_ref().and_then(|list| in_flight.lists.admit(hash_of(namespace, &record), list).err());
+        let conflict = conflict
+            .or_else(|| in_flight.lists.admit_stream(hash_of(namespace, &record), record.stream.as_ref()?).err());
         let Some(pending) = self.writer.journal.take_up(id) else {
             if in_flight.is_overtaken(namespace, &record) && !self.writer.has_ended(&record.item) {
                 return self.fail(&label, &Failure::of(Fault::Overtaken, &OVERTAKEN), size);

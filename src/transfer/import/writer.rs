@@ -10,10 +10,12 @@ use crate::data::decimal::Decimal;
 use crate::data::id::{Namespace, OpId};
 use crate::data::list::ListOp;
 use crate::data::op::{DeadlineCondition, Key, Op, Outcome, Reply, RequestError};
+use crate::data::stream::StreamOp;
 use crate::data::types::Type;
 use crate::net::entropy;
+use crate::node::stream_copy::{Piece, StreamReader, rest_of_removal};
 use crate::transfer::journal::{Journal, PendingItem};
-use crate::transfer::ndjson::{Item, Step};
+use crate::transfer::ndjson::{CHUNK_BYTES, Item, Step};
 use crate::transfer::record::Record;
 use crate::wire::frame::FRAME_BYTES_MAX_DEFAULT;
 
@@ -72,6 +74,9 @@ impl Writer {
         if record.list_offset() == Some(0) && pending.next_step() == 0 {
             self.clear_list(key, record.item.mixes).await?;
         }
+        if matches!(record.stream, Some(Piece::Head(_))) && pending.next_step() == 0 {
+            self.clear_stream(key, record.item.mixes).await?;
+        }
         let was_first = pending.is_first();
         let end_ms = self.prepare_expiry(&mut pending, key, record).await?;
         let large = size > ORDINARY_BYTES_MAX;
@@ -105,6 +110,27 @@ impl Writer {
             self.send(key, &step, (self.client.next_op_id(), true), false).await?;
         } else if self.ask(key, ListOp::Length.into_op()).await? != Reply::Integer(0) {
             self.ask(key, Op::Delete).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the stream that a record replaces. Unless `mixes` is set, a key of another type is an error.
+    async fn clear_stream(&self, key: &Key, mixes: bool) -> Result<(), Failure> {
+        if !mixes {
+            self.ask(key, StreamOp::Length.into_op()).await?;
+            return self.ask(key, Op::Delete).await.map(drop);
+        }
+        let step = |op| Step { op, once: false, mixes };
+        let (mut reader, mut removals) = (StreamReader::default(), Vec::new());
+        while let Some(op) = reader.request() {
+            let reply = self.send(key, &step(op), (self.client.next_op_id(), true), false).await?;
+            let piece =
+                reader.accept(&reply).map_err(|_| Failure::new(&"the node's reply is not a part of a stream"))?;
+            removals.extend(piece.iter().flat_map(|piece| piece.removals(CHUNK_BYTES)));
+        }
+        while let Some(op) = removals.pop() {
+            let reply = self.send(key, &step(op), (self.client.next_op_id(), true), false).await?;
+            removals.extend(rest_of_removal(&reply));
         }
         Ok(())
     }

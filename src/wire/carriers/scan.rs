@@ -17,7 +17,7 @@ const EVERY: u8 = 0xff;
 /// The most keys in one page of a key scan.
 const PAGE_KEYS_MAX: u32 = 10_000;
 /// The bits in the count of a Redis `SCAN` that restrict the scan to a type which has no `Kind`.
-const TYPE_BITS: [(Type, u32); 2] = [(Type::SortedSet, 1 << 31), (Type::List, 1 << 30)];
+const TYPE_BITS: [(Type, u32); 3] = [(Type::SortedSet, 1 << 31), (Type::List, 1 << 30), (Type::Stream, 1 << 29)];
 
 /// The size at which a short page may examine as much of the store as a full one.
 pub(crate) const FULL_PAGE_KEYS: u32 = 1_000;
@@ -49,7 +49,7 @@ pub(crate) fn cutoff_in(page: &ScanPage) -> Result<Cutoff, RequestError> {
     })
 }
 
-/// Packs the page size `keys` of a Redis `SCAN` and its filter (`TYPE zset` or `TYPE list`) into one number.
+/// Packs the page size `keys` of a Redis `SCAN` and its filter (`TYPE zset`, `list` or `stream`) into one number.
 pub(crate) fn pack_count(keys: u32, only: Option<Type>) -> u32 {
     TYPE_BITS.into_iter().find(|(of, _)| Some(*of) == only).map_or(keys, |(_, bit)| keys | bit)
 }

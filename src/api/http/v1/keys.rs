@@ -27,7 +27,7 @@ const READS_IN_FLIGHT_MAX: usize = 16;
 /// A page ends once its keys take this much memory.
 const PAGE_MEMORY_MAX: usize = 12 << 20;
 /// A scan reports all of these types as hashes, so the listing reads the type of each such key.
-const STORED_AS_HASHES: [Type; 4] = [Type::Hash, Type::List, Type::SortedSet, Type::HyperLogLog];
+const STORED_AS_HASHES: [Type; 5] = [Type::Hash, Type::List, Type::Stream, Type::SortedSet, Type::HyperLogLog];
 
 /// One page of keys. A page may be empty without being the last.
 #[derive(Serialize, ToSchema)]

@@ -104,7 +104,7 @@ pub(super) const LENGTH: Parameter = parameter("length", YES_OR_NO, "With `yes`,
 pub(super) const MATCH: Parameter = parameter("match", Values::Text, "A glob pattern, as in the Redis command SCAN.");
 pub(super) const TYPE: Parameter = parameter(
     "type",
-    Values::OneOf(&["string", "set", "hash", "list", "zset", "hyperloglog", "siblings", "flag"]),
+    Values::OneOf(&["string", "set", "hash", "list", "stream", "zset", "hyperloglog", "siblings", "flag"]),
     "Lists only keys of this type. A counter is a string.",
 );
 pub(super) const SCAN_READ: Parameter = parameter(

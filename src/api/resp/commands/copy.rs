@@ -21,6 +21,7 @@ use crate::data::list::{self, End, ListOp};
 use crate::data::op::{Condition, DeadlineCondition, Key, Op, Reply, RequestError, SetExpiry};
 use crate::data::sorted::{self, ScoreRule, Scored, Selection, SortedOp};
 use crate::data::types::Type;
+use crate::node::stream_copy::{Piece, StreamReader, rest_of_removal};
 
 pub const COMMANDS: &[Command] = &[
     two_keys(keyed("rename", 3, WRITE | ISOLATED, "generic", "Rename a key", rename)),
@@ -143,6 +144,7 @@ impl Transfer {
             Type::Hash => Op::HashAll,
             Type::SortedSet => return self.read_sorted_set(Vec::new(), 0),
             Type::List => return self.read_list(Vec::new(), None),
+            Type::Stream => return self.read_stream(StreamReader::default(), Vec::new()),
             Type::HyperLogLog => SketchOp::Registers.into_op(),
             Type::Siblings if self.removes_source => return Plan::Now(Frame::error(MOVES_SIBLINGS)),
             Type::Siblings => Op::SiblingsGet,
@@ -177,9 +179,43 @@ impl Transfer {
         })
     }
 
+    /// Reads the rest of the source stream, of which `pieces` have been read, and writes it.
+    fn read_stream(self, mut reader: StreamReader, mut pieces: Vec<Piece>) -> Plan {
+        let Some(op) = reader.request() else {
+            return self.with_expiry(move |this, at_ms| this.write_stream(pieces, at_ms));
+        };
+        step(self.from.clone(), op, move |reply| {
+            let Ok(piece) = reader.accept(&reply) else { return Plan::Now(unexpected(&reply)) };
+            pieces.extend(piece);
+            self.read_stream(reader, pieces)
+        })
+    }
+
+    fn write_stream(self, pieces: Vec<Piece>, at_ms: Option<u64>) -> Plan {
+        let bytes_max = self.batches.bytes_max;
+        let additions = pieces.iter().flat_map(|piece| piece.writes(bytes_max)).collect();
+        let removed = pieces.iter().filter(|_| self.removes_source);
+        let mut removals: Vec<Op> = removed.flat_map(|piece| piece.removals(bytes_max)).collect();
+        removals.dedup();
+        self.fill(additions, at_ms, move |this| this.remove_stream(removals))
+    }
+
+    /// Sends `removals` to the source, the last one first. Entries that were added meanwhile stay there.
+    fn remove_stream(self, mut removals: Vec<Op>) -> Plan {
+        let Some(op) = removals.pop() else { return Plan::Now(self.done) };
+        try_step(self.from.clone(), op, source_remains, move |reply| {
+            removals.extend(rest_of_removal(&reply));
+            self.remove_stream(removals)
+        })
+    }
+
     fn read_expiry(self, kind: Type, value: Reply) -> Plan {
+        self.with_expiry(move |this, at_ms| this.write(kind, value, at_ms))
+    }
+
+    fn with_expiry(self, next: impl FnOnce(Self, Option<u64>) -> Plan + Send + 'static) -> Plan {
         step(self.from.clone(), Op::Deadline, move |expiry| match expiry {
-            Reply::Deadline(Some(at_ms)) => self.write(kind, value, at_ms),
+            Reply::Deadline(Some(at_ms)) => next(self, at_ms),
             _ => self.without_source(),
         })
     }
@@ -201,6 +237,11 @@ impl Transfer {
             Reply::Value(None) | Reply::Bool(false) => Vec::new(),
             other => return Plan::Now(unexpected(other)),
         };
+        self.fill(additions, at_ms, move |this| this.remove_source(kind, value))
+    }
+
+    /// Writes a collection and its expiry to the destination, and continues with `next`.
+    fn fill(self, additions: Vec<Op>, at_ms: Option<u64>, next: impl FnOnce(Self) -> Plan + Send + 'static) -> Plan {
         if additions.is_empty() {
             return self.without_source();
         }
@@ -215,7 +256,7 @@ impl Transfer {
         }
         let first = if self.replaces { Op::Delete } else { ops.pop_front().expect("the value has an entry") };
         retry::begin(self.to.clone(), first, move |_| {
-            steps(self.to.clone(), ops, error::frame, Box::new(move || self.remove_source(kind, value)))
+            steps(self.to.clone(), ops, error::frame, Box::new(move || next(self)))
         })
     }
 

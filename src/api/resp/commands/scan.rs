@@ -32,29 +32,15 @@ pub struct ScanOptions {
     kind: Option<Kind>,
     /// The wanted type, if `kind` cannot express it.
     exact_type: Option<Type>,
-    /// True if `TYPE` names a Redis type that Tidewater does not have, so no key can match.
-    matches_no_type: bool,
     pub without_values: bool,
 }
-
-/// Redis types that Tidewater does not have. Some clients scan every type in turn, so these give an empty result and
-/// not an error.
-const UNSUPPORTED_TYPES: [&str; 1] = ["stream"];
 
 impl ScanOptions {
     /// Parses the cursor at argument index `at` and the options after it.
     pub fn parse(call: &Call<'_>, at: usize) -> Result<Self, Refusal> {
         let cursor = std::str::from_utf8(&call.arguments[at]).ok().and_then(|text| text.parse().ok());
         let cursor = cursor.ok_or("ERR invalid cursor")?;
-        let mut parsed = Self {
-            cursor,
-            count: 10,
-            pattern: None,
-            kind: None,
-            exact_type: None,
-            matches_no_type: false,
-            without_values: false,
-        };
+        let mut parsed = Self { cursor, count: 10, pattern: None, kind: None, exact_type: None, without_values: false };
         let mut options = call.arguments[at + 1..].iter();
         while let Some(option) = options.next() {
             let option = word(option);
@@ -72,9 +58,9 @@ impl ScanOptions {
                 "TYPE" if call.name == "scan" => {
                     let kinds = [Kind::String, Kind::Set, Kind::Hash, Kind::Siblings, Kind::Flag];
                     parsed.kind = kinds.into_iter().find(|kind| is(value, kind_name(*kind)));
-                    parsed.matches_no_type = UNSUPPORTED_TYPES.into_iter().any(|name| is(value, name));
-                    parsed.exact_type = [Type::SortedSet, Type::List].into_iter().find(|exact| is(value, exact.name()));
-                    if parsed.kind.is_none() && parsed.exact_type.is_none() && !parsed.matches_no_type {
+                    parsed.exact_type =
+                        [Type::SortedSet, Type::List, Type::Stream].into_iter().find(|exact| is(value, exact.name()));
+                    if parsed.kind.is_none() && parsed.exact_type.is_none() {
                         return Err(format!("ERR unknown type name '{}'", String::from_utf8_lossy(value)).into());
                     }
                 }
@@ -105,9 +91,6 @@ fn key_scan(goal: Goal, pattern: Option<Bytes>, kind: Option<Kind>) -> Plan {
 
 fn scan(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let parsed = ScanOptions::parse(call, 1)?;
-    if parsed.matches_no_type {
-        return Ok(Plan::Now(Frame::Array(vec![Frame::text("0"), Frame::Array(Vec::new())])));
-    }
     let count = pack_count(parsed.count, parsed.exact_type);
     Ok(key_scan(Goal::Page { cursor: parsed.cursor, count }, parsed.pattern, parsed.kind))
 }

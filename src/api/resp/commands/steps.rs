@@ -60,7 +60,7 @@ pub(super) fn steps(
 /// Splits the entries of a collection into requests that each fit a message.
 #[derive(Clone, Copy)]
 pub(super) struct Batches {
-    bytes_max: usize,
+    pub bytes_max: usize,
 }
 
 impl Batches {

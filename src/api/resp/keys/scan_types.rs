@@ -1,4 +1,4 @@
-//! The `TYPE` option of `SCAN`. Key scans report lists, sorted sets and HyperLogLogs as hashes, so the exact type of
+//! The `TYPE` option of `SCAN`. Key scans report lists, streams, sorted sets and HyperLogLogs as hashes, so the exact type of
 //! such a key takes another request.
 
 use bytes::Bytes;
@@ -48,7 +48,7 @@ impl<'a, B: Backend> TypeFilter<'a, B> {
     }
 
     async fn has_type(&self, key: &Key, listed: Kind, wanted: Type) -> Result<bool, RequestError> {
-        if listed != Kind::Hash || !matches!(wanted, Type::String | Type::Hash | Type::SortedSet | Type::List) {
+        if listed != Kind::Hash || !matches!(wanted.kind(), Kind::String | Kind::Hash) {
             return Ok(Type::from(listed) == wanted);
         }
         let RequestOptions { consistency, timeout_us, .. } = *self.terms;

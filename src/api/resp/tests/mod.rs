@@ -792,7 +792,7 @@ async fn a_pattern_that_would_take_hours_is_refused() {
 }
 
 #[tokio::test]
-async fn a_scan_for_an_unsupported_type_is_empty() {
+async fn a_scan_for_a_type_that_no_key_has_is_empty() {
     let mut client = TestClient::with(&Node::new([("s", set("a")), ("text", Value::Text("v".into()))]));
     for kind in ["list", "ZSET", "stream", "hash"] {
         client.expect(format!("SCAN 0 TYPE {kind}\r\n"), "*2\r\n$1\r\n0\r\n*0\r\n").await;
