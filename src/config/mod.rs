@@ -223,6 +223,8 @@ fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path, extra: &mu
     read_consistency(reader, root, &mut config, &mut extra.host);
     config.swim = read_swim(reader, root);
     extra.host.backup = backup::read(reader, root, base);
+    let feed = reader.section(root, "feed");
+    extra.host.feed_retain_ms = reader.or(&feed, "retain", time_ms(10_000, 7 * DAY_MS), extra.host.feed_retain_ms);
     let log = reader.section(root, "log");
     let is_filter = |text: &str| !text.is_empty() && EnvFilter::try_new(text).is_ok();
     let filter = text_kind(is_filter, "a level or levels by module, as \"info\" or \"info,tidewater::node=debug\"");

@@ -32,6 +32,7 @@ pub(crate) enum Feature {
     /// Transactions and scripts on a key.
     Transactions,
     Lists,
+    Feed,
     Streams,
 }
 
@@ -59,6 +60,10 @@ pub(crate) enum Invalid {
     NoPlace,
     /// The operation ID was used for another write.
     IdReused,
+    /// The cursor of the change feed is damaged or too long.
+    FeedCursor,
+    /// The consumer of the change feed has asked for a share that does not exist.
+    FeedShard,
     Stream(StreamError),
 }
 

@@ -12,6 +12,7 @@ use crate::host::call::Part;
 use crate::host::reply::{Requester, ScanReplyTo};
 use crate::host::request_metrics::{InFlight, RequestMetrics};
 use crate::node::event::News;
+use crate::node::feed::Round;
 use crate::node::flush::FlushOrder;
 use crate::node::shard::ShardStatus;
 use crate::wire::shard_message::Message;
@@ -46,6 +47,10 @@ pub(super) enum Arrival {
     },
     Flush {
         order: Arc<FlushOrder>,
+        reply: ScanReplyTo,
+    },
+    Feed {
+        round: Arc<Round>,
         reply: ScanReplyTo,
     },
     Messages(PeerMessages),

@@ -13,6 +13,7 @@ use crate::data::choices::{Choices, KeyPolicy, Rule};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::op::{Key, Op, Request, RequestError, Response, ScanPage};
 use crate::data::terms::{Proof, Terms, UnitAction};
+use crate::node::feed::Round;
 use crate::node::flush::FlushOrder;
 use crate::node::flush::barrier::Barrier;
 use crate::node::health::HealthBoard;
@@ -44,6 +45,9 @@ pub(crate) trait Member: Send + Sync {
 
     /// Passes a flush to every lane, and returns their replies.
     fn flush(&self, order: Arc<FlushOrder>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>>;
+
+    /// Passes a round of the change feed to every lane, and returns their replies.
+    fn feed(&self, round: Arc<Round>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>>;
 
     fn health(&self) -> &HealthBoard;
 

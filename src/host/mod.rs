@@ -29,6 +29,7 @@ pub mod disk_monitor;
 mod encryption;
 mod fast_hash;
 pub mod faults;
+pub(crate) mod feed;
 pub mod gossip;
 pub mod handle;
 pub mod inbox;
@@ -278,6 +279,7 @@ impl Host {
             let mut overlay = Overlay::new(&*store as &dyn Storage);
             let mut shard = Shard::start_in(&lane_map, options, view.clone(), incarnation, clock::now(), &mut overlay)?;
             shard.obey_hint_lease(port.backups().lease.clone());
+            shard.retain_log(settings.feed_retain_ms * 1_000);
             store.commit(&overlay.into_batch(), false)?;
             let (sender, lane) = Lane::new(lane.into(), shard, view.clone(), shared.clone());
             senders.push(sender);

@@ -107,6 +107,8 @@ pub(crate) struct HostSettings {
     pub is_new_cluster: bool,
     /// `consistency.fallback`: the level that a Redis or HTTP request settles for, unless it names a level itself.
     pub fallback: Option<Level>,
+    /// `feed.retain`: the time for which the log keeps a write that all owners have.
+    pub feed_retain_ms: u64,
 }
 
 impl Default for HostSettings {
@@ -116,6 +118,7 @@ impl Default for HostSettings {
             suspect_secrets: 0,
             is_new_cluster: false,
             fallback: None,
+            feed_retain_ms: 10_000,
             join: Vec::new(),
             configured_origin: None,
             member: None,

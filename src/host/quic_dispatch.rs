@@ -341,6 +341,10 @@ fn handle_message_v7(handle: &Handle, link: &Link, message: ClientMessageV7, byt
             }
             return Ok(());
         }
+        ClientMessageV7::Changes { ticket, query } if lease_us.is_none() => {
+            crate::host::runtime::spawn(access::changes_for_user(handle.clone(), link.clone(), ticket, query));
+            return Ok(());
+        }
         _ => return Err(NO_REQUEST.to_owned()),
     };
     if access::admit_terms(handle.access(), link, ticket, &request, &terms) {

@@ -76,7 +76,10 @@ impl LaneInput {
         match arrival {
             Arrival::Request { request, requester, bytes } => Self::Request { request, reply: requester.reply, bytes },
             Arrival::Left => Self::Left,
-            Arrival::Call(_) | Arrival::Flush { .. } | Arrival::News(News::RoundTrip(..) | News::PortClosed(_)) => {
+            Arrival::Call(_)
+            | Arrival::Flush { .. }
+            | Arrival::Feed { .. }
+            | Arrival::News(News::RoundTrip(..) | News::PortClosed(_)) => {
                 unreachable!("only a handle sends these, and only to its own lanes")
             }
             Arrival::ScanRound { mut scans, .. } => {

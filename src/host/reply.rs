@@ -17,8 +17,10 @@ use crate::data::terms::{Proof, Terms, UnitAction};
 use crate::net::link::{Link, SendError};
 use crate::node::coordinator::AWAITED_US;
 use crate::ring::record::{OUTCOMES_VERSION, SNAPSHOTS_VERSION};
+use crate::wire::carriers::scan::feed_page;
 use crate::wire::client::{Fitness, ServerMessage, ServerMessageV7};
 use crate::wire::codec;
+use crate::wire::feed::Changes;
 use crate::wire::frame::{Class, FrameError};
 use crate::wire::trace::TraceContext;
 
@@ -434,6 +436,16 @@ pub(super) fn send_with_fitness(link: &Link, message: ServerMessage, fitness: Fi
     let message = ServerMessageV7::WithFitness { message: Box::new(message), fitness };
     // The error has already been logged.
     let _ = try_send_to_client(link, &codec::encode_v7(&message));
+}
+
+/// Sends a page of the change feed, or the error that it is too large.
+pub(super) fn send_changes(link: &Link, ticket: u64, changes: Result<Changes, RequestError>) {
+    let frame = codec::encode(&ServerMessage::ScanPage { ticket, page: changes.map(|changes| feed_page(&changes)) });
+    if let Err(SendError::Unframeable(FrameError::TooLarge { max, .. })) = try_send_to_client(link, &frame) {
+        let text =
+            format!("the page exceeds {max} bytes (setting quic.frame_size_max): use a lower count or more shards");
+        send_to_client(link, &ServerMessage::ScanPage { ticket, page: Err(RequestError::Protocol(text)) });
+    }
 }
 
 fn frame_with_policy(message: ServerMessage, proof: Proof, policy: &KeyPolicy) -> Bytes {

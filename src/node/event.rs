@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::feed::Round;
 use super::flush::FlushOrder;
 use super::io::RequestTicket;
 use super::repair::Outcome;
@@ -32,6 +33,11 @@ pub(crate) enum Event {
     Flush {
         ticket: RequestTicket,
         order: Arc<FlushOrder>,
+    },
+    /// A consumer of the change feed asks every lane for its partitions. The reply is a page.
+    Feed {
+        ticket: RequestTicket,
+        round: Arc<Round>,
     },
     Peer(Received),
     News(News),

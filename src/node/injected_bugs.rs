@@ -293,6 +293,10 @@ injected_bugs! {
     StreamHeadsUnwritten = 412, "stream_heads_unwritten": "a stream keeps its last ID when its last entry is removed";
     AnyOwnerReadsStreams = 413, "any_owner_reads_streams": "the coordinator of a stream's additions answers its range reads";
     EstimatedLengthsTrimmed = 416, "estimated_lengths_trimmed": "a trim does not trust an estimated length";
+    PartialPagesPassed = 340, "partial_pages_passed": "the feed's cursor gains only the dots whose keys were listed";
+    LogStartIgnored = 341, "log_start_ignored": "the feed resets a partition whose log lacks the cursor's next dots";
+    DotsTakenAfterListing = 342, "dots_taken_after_listing": "a reset takes its dots before it lists the partition";
+    MinorityDotsListed = 343, "minority_dots_listed": "the feed lists a write only once a majority of the owners hold it";
 }
 
 // The former name, kept so that existing programs still compile.

@@ -18,6 +18,7 @@
 //!                   ├── conditions     degraded states, logged when they start and end
 //!                   └── scrub          compares stored rows between owners
 //! batches ────── log_records          stores a batch's log entries as one record
+//! cursors ────── feed                 plans the rounds of one call of the change feed
 //! durations ──── scheduler            decides when background work may run
 //! commands ───── control              agrees on the cluster record and advances layout changes
 //! ACL changes ── users                replicates the users and their rights
@@ -43,6 +44,7 @@ pub(crate) mod control;
 pub mod coordinator;
 pub(crate) mod effects;
 pub(crate) mod event;
+pub(crate) mod feed;
 pub mod fence;
 pub(crate) mod flush;
 pub(crate) mod freshness;

@@ -11,6 +11,7 @@ use crate::data::terms::{Proof, Terms};
 use crate::data::token::SessionToken;
 use crate::ring::layout::Layout;
 use crate::wire::fault::{FaultOrder, FaultStatus};
+use crate::wire::feed::Query;
 use crate::wire::status::{KeyStatus, NodeStatus};
 
 /// A request from a client. The client chooses `ticket`, which must be unique among its in-flight requests on the
@@ -127,6 +128,11 @@ pub(crate) enum ClientMessageV7 {
     /// Like [`ClientMessage::Layout`], and also asks for the node's [`Fitness`].
     Layout {
         ticket: u64,
+    },
+    /// Reads the change feed, and needs a client link of version 9. The reply is a [`ServerMessage::ScanPage`].
+    Changes {
+        ticket: u64,
+        query: Query,
     },
 }
 

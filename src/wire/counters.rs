@@ -148,6 +148,8 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("exchange_rows_taken_total", "log entries received by anti-entropy"),
     ("expired_requests_total", "requests refused because their deadline passed before they could run"),
     ("expired_rows_dropped_total", "expired rows garbage-collected"),
+    ("feed_keys_total", "keys that this owner has listed for the change feed"),
+    ("feed_misses_total", "requests for a partition's changes that no owner's log could serve, and that need a reset"),
     ("fenced_messages_total", "messages rejected because their sender is fenced"),
     ("floors_total", "garbage collection passes started after all members agreed on a GC watermark"),
     ("foreground_sent_bytes_total", "bytes sent to other nodes on behalf of client requests"),

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
+use super::feed::FeedBody;
 use super::flush::FlushNews;
 use super::forwarding::Forwarding;
 use super::message::{Body, Ticket};
@@ -96,6 +97,11 @@ pub(crate) enum LevelBody {
     Zone {
         ticket: Ticket,
         body: ZoneBody,
+    },
+    /// Needs cluster version 9.
+    Feed {
+        ticket: Ticket,
+        body: FeedBody,
     },
 }
 

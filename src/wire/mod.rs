@@ -15,6 +15,8 @@ pub(crate) mod control;
 #[doc(hidden)]
 pub mod counters;
 pub mod fault;
+pub(crate) mod feed;
+pub(crate) mod feed_cursor;
 #[doc(hidden)]
 pub(crate) mod flush;
 pub(crate) mod forwarding;

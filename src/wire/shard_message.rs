@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::control::{HandoverBody, HandoverMessage};
+use super::feed::{Answer, FeedBody};
 use super::forwarding::{Forwarding, ForwardingBody};
 use super::increments::Increments;
 use super::levels::{LevelBody, LevelMessage, ProbeReply};
@@ -183,6 +184,10 @@ impl Message {
             LevelBody::Round { probe, .. } => {
                 let reply = ProbeReply { round: probe.round, lanes: 0, contexts: Default::default() };
                 Some(LevelMessage { partition, body: LevelBody::RoundReply { reply, known: Vec::new() } }.into())
+            }
+            LevelBody::Feed { ticket, body: FeedBody::Ask(_) } => {
+                let body = LevelBody::Feed { ticket, body: FeedBody::Answer(Answer::Declined) };
+                Some(LevelMessage { partition, body }.into())
             }
             LevelBody::DecidedRead(body) => {
                 PeerMessage { partition, body: *body }.refused(name, refusal).map(Self::from)

@@ -71,7 +71,7 @@ impl Context {
         self.insert_interval(Interval { incarnation, first: 1, last: counter });
     }
 
-    fn insert_interval(&mut self, mut new: Interval) {
+    pub(crate) fn insert_interval(&mut self, mut new: Interval) {
         let upto = self.clock.get(&new.incarnation);
         if new.last <= upto {
             return;
@@ -206,6 +206,20 @@ impl Context {
         other.missing(self).for_each(|interval| outside.insert_interval(interval));
         outside.missing(self).for_each(|interval| both.insert_interval(interval));
         both
+    }
+
+    /// Returns the dots that at least `copies` of `contexts` contain.
+    pub(crate) fn common_to<'a>(copies: usize, contexts: impl Iterator<Item = &'a Context>) -> Context {
+        // The entry at index n holds the dots that occur more than n times.
+        let mut counted = vec![Context::default(); copies.max(1)];
+        for context in contexts {
+            for at in (1..counted.len()).rev() {
+                let again = counted[at - 1].intersection(context);
+                counted[at].join(&again);
+            }
+            counted[0].join(context);
+        }
+        counted.pop().unwrap_or_default()
     }
 
     /// Returns the pointwise minimum of the two version vectors. Dots after a gap are left out.

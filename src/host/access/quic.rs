@@ -6,12 +6,13 @@ use crate::data::consistency::Receipt;
 use crate::data::failure::Failure;
 use crate::data::op::{Request, Response, ScanRequest};
 use crate::host::handle::Handle;
-use crate::host::reply::send_to_client;
-use crate::host::submit;
+use crate::host::reply::{send_changes, send_to_client};
+use crate::host::{feed, submit};
 use crate::net::link::Link;
 use crate::wire::admin::{AdminFrame, AdminReply, AdminRequest};
 use crate::wire::client::{ClientMessage, ClientTerms, ServerMessage};
 use crate::wire::codec;
+use crate::wire::feed::Query;
 use crate::wire::frame::Class;
 use crate::wire::status::PROBE_PREFIX;
 
@@ -104,4 +105,10 @@ pub(in crate::host) async fn scan_for_user(handle: Handle, link: Link, round: Ve
         let page = submit::check_page(&handle.access().link(&link).running("scan"), page);
         send_to_client(&link, &ServerMessage::ScanPage { ticket, page });
     }
+}
+
+/// Sends the changes that the certificate's user may read. A native client does its own waiting.
+pub(in crate::host) async fn changes_for_user(handle: Handle, link: Link, ticket: u64, query: Query) {
+    let (caller, query) = (handle.access().link(&link), Query { block_ms: 0, ..query });
+    send_changes(&link, ticket, feed::changes(handle.as_member(), query, Some(&caller), || false).await);
 }

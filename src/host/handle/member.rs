@@ -13,6 +13,7 @@ use crate::host::call::Part;
 use crate::host::member::Member;
 use crate::host::reply::Reply;
 use crate::host::wakeups::{Place, Wakeups};
+use crate::node::feed::Round;
 use crate::node::flush::FlushOrder;
 use crate::node::flush::barrier::Barrier;
 use crate::node::health::HealthBoard;
@@ -49,6 +50,10 @@ impl Member for Handle {
 
     fn flush(&self, order: Arc<FlushOrder>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>> {
         Box::pin(self.flush_lanes(order))
+    }
+
+    fn feed(&self, round: Arc<Round>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>> {
+        Box::pin(self.feed_lanes(round))
     }
 
     fn health(&self) -> &HealthBoard {

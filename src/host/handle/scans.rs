@@ -1,4 +1,4 @@
-//! Divides one round of a key scan, or a flush, among the lanes.
+//! Divides one round of a key scan or of the change feed, or a flush, among the lanes.
 
 use std::sync::Arc;
 
@@ -10,6 +10,7 @@ use crate::data::op::{RequestError, ScanPage, ScanRequest};
 use crate::host::clock;
 use crate::host::inbox::Arrival;
 use crate::host::reply::ScanReplyTo;
+use crate::node::feed::Round;
 use crate::node::flush::FlushOrder;
 
 impl Handle {
@@ -39,6 +40,21 @@ impl Handle {
             answers.push(answer);
         }
         join_all(answers).await.into_iter().map(|answer| answer.unwrap_or_else(|_| Err(self.stopping()))).collect()
+    }
+
+    pub(super) async fn feed_lanes(&self, round: Arc<Round>) -> Vec<Result<ScanPage, RequestError>> {
+        if let Some(error) = self.lanes().iter().find_map(|lane| self.refusal(lane)) {
+            return vec![Err(error)];
+        }
+        let mut answers = Vec::new();
+        for lane in self.lanes() {
+            let (reply, answer) = oneshot::channel();
+            // A refused input drops its sender.
+            drop(lane.offer(Arrival::Feed { round: round.clone(), reply: ScanReplyTo::Door(reply) }));
+            answers.push(answer);
+        }
+        let refusal = || self.outage().unwrap_or_else(|| RequestError::Overloaded("the lane's queue is full".into()));
+        join_all(answers).await.into_iter().map(|answer| answer.unwrap_or_else(|_| Err(refusal()))).collect()
     }
 
     /// Gives each lane its share of `scans` as one input.

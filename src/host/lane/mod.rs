@@ -538,6 +538,12 @@ impl Lane {
                 self.scans.insert(ticket, reply);
                 self.core.handle(now, Event::Flush { ticket, order }, overlay, out)?;
             }
+            Arrival::Feed { round, reply } => {
+                let ticket = self.ticket();
+                self.taken += round.questions.len();
+                self.scans.insert(ticket, reply);
+                self.core.handle(now, Event::Feed { ticket, round }, overlay, out)?;
+            }
             Arrival::ScanRound { scans, arrived_us } => self.start_scan_round(now, scans, arrived_us, overlay, out)?,
             Arrival::Messages(PeerMessages { from, epoch, messages, traced, bytes, arrived_us }) => {
                 self.advance_clock(now, arrived_us);

@@ -17,6 +17,7 @@ use crate::net::link::Route;
 use crate::node::effects::{Effects, Outgoing};
 use crate::node::io::Traffic;
 use crate::node::scheduler::Work;
+use crate::wire::feed::{self, FeedBody};
 use crate::wire::frame::{Class, FrameError};
 use crate::wire::levels::LevelBody;
 use crate::wire::message::{Body, Refusal, Rows, row_bytes};
@@ -231,6 +232,10 @@ fn encoded_size(message: &Message) -> usize {
     match message.level() {
         Some(LevelBody::Writes(batch)) => return batch.writes.iter().map(|write| 64 + write.delta.bytes()).sum(),
         Some(LevelBody::Acknowledged(_)) => return 64,
+        Some(LevelBody::Feed { body: FeedBody::Answer(feed::Answer::Page { keys, .. }), .. }) => {
+            return keys.iter().fold(128, |sum, key| sum + 4 + key.len());
+        }
+        Some(LevelBody::Feed { .. }) => return 256,
         Some(LevelBody::Zone { body: ZoneBody::Reply { response, .. }, .. }) => {
             return 1024 + response.result.as_ref().map_or(0, reply_bytes);
         }

@@ -105,7 +105,7 @@ fn is_plain(Outgoing { traffic, message, .. }: &Outgoing) -> bool {
             LevelBody::Serial(body) => body.is_forward(),
             LevelBody::ForwardReply { response, .. } => !lists_fsync(response),
             LevelBody::Forward { .. } | LevelBody::DecidedRead(_) | LevelBody::RecentReply(_) => true,
-            LevelBody::KeysInUse(_) => true,
+            LevelBody::KeysInUse(_) | LevelBody::Feed { .. } => true,
             LevelBody::Forwarding(passed) => !passed.response().is_some_and(lists_fsync),
             LevelBody::Probe(_) | LevelBody::ProbeReply(_) => true,
             LevelBody::Round { .. } | LevelBody::RoundReply { .. } => true,

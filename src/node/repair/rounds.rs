@@ -47,10 +47,17 @@ impl Repair {
         due
     }
 
-    /// Returns true if the replication log has outgrown `factor` times one of its limits.
+    /// Returns true if the replication log has outgrown `factor` times one of its limits, without the entries that only the
+    /// change feed needs.
     pub fn is_log_over(&self, cx: &ShardContext, factor: u64) -> bool {
-        cx.replica.log_entries / factor > cx.options.log_entries_max
-            || cx.replica.log_bytes() / factor > self.log_bytes_max
+        self.is_log_over_without(cx, factor, cx.replica.retention.entries)
+    }
+
+    fn is_log_over_without(&self, cx: &ShardContext, factor: u64, ignored: u64) -> bool {
+        let (entries, bytes) = (cx.replica.log_entries, cx.replica.log_bytes());
+        let ignored_bytes = bytes.div_ceil(entries.max(1)).saturating_mul(ignored);
+        entries.saturating_sub(ignored) / factor > cx.options.log_entries_max
+            || bytes.saturating_sub(ignored_bytes) / factor > self.log_bytes_max
     }
 
     /// Runs one part of the anti-entropy round: reports its partitions, schedules their log trimming and starts due
@@ -63,6 +70,7 @@ impl Repair {
             self.anti_entropy.begin_round(cx.now.mono_us);
             cx.replica.forget_recent(cx.now.mono_us, cx.replica.recent.keep_us);
             self.forget_increments(cx)?;
+            cx.replica.count_retained();
         }
         let me = cx.options.me;
         let view = cx.view;
@@ -214,6 +222,8 @@ impl Repair {
             if let Some((cut, _)) = self.trim_frontiers.remove(&partition)
                 && !self.expects_snapshot(cx, partition)
             {
+                let is_full = self.is_log_over_without(cx, 1, 0);
+                let cut = cx.replica.retention.exchange(partition, cut, cx.now.mono_us, is_full);
                 dropped += cx.replica.trim(cx.overlay, partition, &cut)?;
             }
         }

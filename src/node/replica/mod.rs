@@ -153,6 +153,7 @@ pub struct Replica {
     /// The total number of log entries in all loaded partitions.
     pub log_entries: u64,
     log_size: LogSize,
+    pub(crate) retention: log::retention::Retention,
     /// Set if the store is missing writes of its own incarnation, after data loss or after discarding a partition to
     /// fetch it again. The node must then switch to a new incarnation.
     pub amnesia: bool,
@@ -203,6 +204,7 @@ impl Replica {
             serial_id_gaps: BTreeMap::new(),
             log_entries: 0,
             log_size: LogSize::new(partitions),
+            retention: Default::default(),
             amnesia: false,
             voids_run: false,
             now_us: 0,

@@ -184,6 +184,9 @@ impl Shard {
             LevelBody::Zone { ticket, body } => {
                 return self.handle_zone_message(now, (from, partition, ticket), body, overlay, out);
             }
+            LevelBody::Feed { ticket, body } => {
+                return self.handle_feed_message(now, (from, partition, ticket), body, overlay, out);
+            }
             LevelBody::EarlyReply(early) => {
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
                 return coordinator.take_early_reply(&mut cx, (from, partition), early);

@@ -16,8 +16,11 @@
 //! | `status` | reports statistics, alarms and per-key diagnostics |
 //! | `steps` | divides background work into steps for the scheduler |
 //! | `scans`, `key_listing` | list the keys of a partition |
+//! | `feed`, `changes` | ask and answer the questions of the change feed |
 
+mod changes;
 mod dispatch;
+mod feed;
 mod flushes;
 mod forwarding;
 mod health;
@@ -98,6 +101,7 @@ pub struct Shard {
     /// Conditions that started (`true`) or ended (`false`) and that the host has not logged yet.
     condition_changes: Vec<(NodeCondition, bool)>,
     scans: BTreeMap<Ticket, PendingScan>,
+    feeds: BTreeMap<Ticket, feed::PendingRound>,
     key_lister: key_listing::KeyLister,
     tickets: Tickets,
     /// The time at which the shard next looks for the peers that its requests await.
@@ -183,6 +187,7 @@ impl Shard {
             conditions: ShardConditions::default(),
             condition_changes: Vec::new(),
             scans: BTreeMap::new(),
+            feeds: BTreeMap::new(),
             key_lister: key_listing::KeyLister::new(options.objects_bytes / 8),
             tickets: Tickets::starting_at(tickets),
             review_us: now.mono_us,
@@ -262,6 +267,7 @@ impl Shard {
                 None => Ok(()),
             },
             Event::ScanRound(scans) => self.handle_scan_round(now, scans, overlay, out),
+            Event::Feed { ticket, round } => self.start_feed_round(now, ticket, round, overlay, out),
             Event::OwnPage(page) => self.handle_own_page(now, page, overlay, out),
             Event::Peer(ref received) if self.is_barred_by_replay(&received.message) => {
                 refuse(event, self.view.name_of(self.options.me), Refusal::Syncing, out);
@@ -354,12 +360,14 @@ impl Shard {
         if self.coordinator.freshness.due_us() <= now.mono_us {
             self.send_probes(now, out);
         }
+        self.handle_feed_timeouts(now, overlay, out)?;
         self.handle_scan_timeouts(now, overlay, out)
     }
 
     /// Returns the monotonic time at which [`Shard::handle_deadlines`] should next be called.
     pub(crate) fn deadlines_due_us(&self) -> u64 {
         let requests = self.scans.values().map(PendingScan::due_us).chain(self.coordinator.poll_timeout());
+        let requests = requests.chain(self.feeds.values().map(|round| round.due_us));
         let due_us =
             requests.chain(self.replica.recent.forwarded.due_us()).fold(self.background.flushes.due_us, u64::min);
         let levels_due_us = self.serial.due_us().min(self.coordinator.freshness.due_us()).min(self.held.due_us());
@@ -433,6 +441,7 @@ impl Shard {
         self.serial.fail_all(out, &error);
         self.held.fail_all(out, &error(false));
         self.fail_scans(out, &error);
+        out.pages.extend(std::mem::take(&mut self.feeds).into_values().map(|round| (round.client, Err(error(false)))));
         self.background.flushes.fail_all(out, &error(false));
     }
 
@@ -476,6 +485,11 @@ impl Shard {
     /// Sets the size beyond which the log keeps no entries for unreachable owners.
     pub(crate) fn limit_log(&mut self, bytes_max: u64) {
         self.background.repair.log_bytes_max = bytes_max;
+    }
+
+    /// Keeps each log entry for at least `retain_us` after all owners have it, as far as the log's limit allows.
+    pub(crate) fn retain_log(&mut self, retain_us: u64) {
+        self.replica.retention.extra_us = retain_us.saturating_sub(self.options.log_keep_us);
     }
 
     /// Returns the jobs that the current batch has created. The host runs them in order, and returns each outcome as
@@ -564,7 +578,9 @@ fn reply(out: &mut Effects, to: NodeId, partition: Partition, body: Body) {
 pub(super) fn refuse(event: Event, name: &str, refusal: Refusal, out: &mut Effects) {
     match event {
         Event::Request(request) => out.refuse(request.ticket, refusal.error(name)),
-        Event::Scan { ticket, .. } | Event::Flush { ticket, .. } => out.pages.push((ticket, Err(refusal.error(name)))),
+        Event::Scan { ticket, .. } | Event::Flush { ticket, .. } | Event::Feed { ticket, .. } => {
+            out.pages.push((ticket, Err(refusal.error(name))))
+        }
         Event::ScanRound(scans) => {
             let error = refusal.error(name);
             out.pages.extend(scans.into_iter().map(|(ticket, _)| (ticket, Err(error.clone()))));

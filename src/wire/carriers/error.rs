@@ -16,10 +16,10 @@ const DENIED: &str = "NOPERM ";
 const MEMBER_SIZE: &str = "the member has ";
 const MEMBER_LIMIT: &str = " bytes; a sorted set allows at most ";
 
-const FEATURES: [Feature; 5] =
-    [Feature::Namespaces, Feature::NewTypes, Feature::Transactions, Feature::Lists, Feature::Streams];
+const FEATURES: [Feature; 6] =
+    [Feature::Namespaces, Feature::NewTypes, Feature::Transactions, Feature::Lists, Feature::Feed, Feature::Streams];
 /// The mistakes whose text is constant.
-const MISTAKES: [Invalid; 13] = [
+const MISTAKES: [Invalid; 15] = [
     Invalid::Namespace,
     Invalid::ReservedField,
     Invalid::Malformed,
@@ -28,6 +28,8 @@ const MISTAKES: [Invalid; 13] = [
     Invalid::IndexOutOfRange,
     Invalid::NoPlace,
     Invalid::IdReused,
+    Invalid::FeedCursor,
+    Invalid::FeedShard,
     Invalid::Stream(StreamError::IdTooSmall),
     Invalid::Stream(StreamError::Exhausted),
     Invalid::Stream(StreamError::BelowLastEntry),
@@ -51,6 +53,12 @@ impl From<Failure> for RequestError {
             Failure::Invalid(Invalid::NanScore) => "resulting score is not a number (NaN)".into(),
             Failure::Invalid(Invalid::NoSuchKey) => "no such key".into(),
             Failure::Invalid(Invalid::IndexOutOfRange) => "index out of range".into(),
+            Failure::Invalid(Invalid::FeedCursor) => {
+                "invalid cursor: use 0, $ or a cursor of at most 4 MiB that the feed has returned".into()
+            }
+            Failure::Invalid(Invalid::FeedShard) => {
+                "invalid shard: count from 0, and use at most as many shards as the cluster has partitions".into()
+            }
             Failure::Invalid(Invalid::NoPlace) => {
                 "too many insertions have split this gap of the list; COPY the list to renumber its elements".into()
             }
@@ -88,6 +96,7 @@ fn feature_text(feature: Feature) -> &'static str {
             "DB index is out of range: databases 1 to 15 need cluster version 6; run `tidewater upgrade finalize` first"
         }
         Feature::NewTypes => "sorted sets and HyperLogLogs need cluster version 6; run `tidewater upgrade finalize`",
+        Feature::Feed => "the change feed needs cluster version 9; run `tidewater upgrade finalize`",
         Feature::Lists => "lists need cluster version 7; run `tidewater upgrade finalize`",
         Feature::Streams => "streams need cluster version 9; run `tidewater upgrade finalize`",
         Feature::Transactions => {

@@ -16,6 +16,7 @@
 //! | `attempt` | an earlier attempt with an unknown outcome | `Request::alike` together with `Request::mixes` |
 //! | `first_reply` | the reply to a write, for its retries | a delta's anchor, a log entry's row, or further operation IDs |
 //! | `scan` | the namespace of a key scan; `SCAN TYPE zset` | the top bytes of the limit; the top bit of the count |
+//! | `scan` | a result of the change feed | the only key of a `ScanPage` |
 //! | `probe` | a probe of a peer's health | `Body::AskTallied` without operation IDs |
 //! | `error` | a denial, a feature that is not finalized, or invalid input | the text of `RequestError::BadConsistency` |
 

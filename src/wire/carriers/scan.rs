@@ -4,6 +4,9 @@
 //! never reach. Every other scan, including all that released clients send, lists namespace 0 only. From cluster version
 //! 9, the top byte can also hold a [`ScanMode`] and the number of owners to read.
 
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
 use crate::data::flush::Cutoff;
 use crate::data::id::Namespace;
 use crate::data::op::{Key, Kind, RequestError, ScanPage, ScanRequest};
@@ -47,6 +50,18 @@ pub(crate) fn cutoff_in(page: &ScanPage) -> Result<Cutoff, RequestError> {
             Err(error) => Err(RequestError::Protocol(format!("expected the cutoff of a flush: {error}"))),
         }
     })
+}
+
+/// Returns a page whose only key is an encoded result of the change feed.
+pub(crate) fn feed_page(result: &impl Serialize) -> ScanPage {
+    ScanPage { keys: vec![(Key::new(codec::encode_v7(result)), Kind::String)], next: None }
+}
+
+/// Returns the result in a [`feed_page`].
+pub(crate) fn feed_result<T: DeserializeOwned>(page: &ScanPage) -> Result<T, RequestError> {
+    let bytes = page.keys.first().map(|(key, _)| &key.bytes[..]).unwrap_or_default();
+    codec::decode_v7(bytes, codec::MESSAGE_BYTES_MAX)
+        .map_err(|error| RequestError::Protocol(format!("expected a page of the change feed: {error}")))
 }
 
 /// Packs the page size `keys` of a Redis `SCAN` and its filter (`TYPE zset`, `list` or `stream`) into one number.

@@ -23,6 +23,7 @@ use crate::wire::carriers::stretch::{Outline, Stretch};
 use crate::wire::client::{ClientMessage, ClientMessageV7, ServerMessage, ServerMessageV7};
 use crate::wire::control::{ControlBody, HandoverBody};
 use crate::wire::fault::{Doom, FaultOrder, NetworkFault};
+use crate::wire::feed::Changes;
 use crate::wire::levels::LevelBody;
 use crate::wire::message::{Answer, Body, Collection, Question, Refusal, Role, Rows, Scope};
 use crate::wire::peer_frame::PeerFrame;
@@ -47,7 +48,7 @@ fn decoder(name: &str) -> Option<Decoder> {
         };
     }
     decoders! {
-        AdminFrame AdminReply AdminRequest Answer Body Claim ClientMessage ClientMessageV7 Code Collection Component
+        AdminFrame AdminReply AdminRequest Answer Body Changes Claim ClientMessage ClientMessageV7 Code Collection Component
         Condition ControlBody DeadlineCondition Doom Envelope FaultOrder HandoverBody Kind Level LevelBody ListOp
         NetworkFault Op Outcome Outline PathAndRow PeerFrame Phases ProxyMessage Put Question Record Refusal
         RelayMessage Reply RequestError Role Row Rows ScanRequest Scope SerialBody ServerMessage ServerMessageV7

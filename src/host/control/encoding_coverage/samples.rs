@@ -45,6 +45,7 @@ use crate::wire::carriers::stretch::{Outline, Stretch};
 use crate::wire::client::{ClientMessageV7, Fitness, ServerMessage, ServerMessageV7};
 use crate::wire::codec;
 use crate::wire::control::{Ballot, ControlBody, HandoverBody, RoundResult};
+use crate::wire::feed::{self, Changes, FeedBody};
 use crate::wire::flush::{FlushNews, FlushRecord, PauseRequest};
 use crate::wire::forwarding::{Forwarding, ForwardingBody, Leg, Relayed};
 use crate::wire::increments::TalliedIncrement;
@@ -472,6 +473,22 @@ fn client_failover() -> String {
     pin("ClientMessageV7", requests) + &pin("ServerMessageV7", [ServerMessageV7::WithFitness { message, fitness }])
 }
 
+fn change_feed() -> String {
+    let (namespace, position) = (Namespace(2), Some(feed::Position { seen: context(8), unlisted: Some(3) }));
+    let bodies = [
+        FeedBody::Ask(feed::Question { namespace, position: position.clone(), limit: 4 }),
+        FeedBody::Answer(feed::Answer::Page { position, keys: vec!["k".into()], backlog: 4 }),
+        FeedBody::Answer(feed::Answer::Reset(context(8))),
+        FeedBody::Answer(feed::Answer::Declined),
+    ];
+    let query =
+        feed::Query { namespace, prefix: "p".into(), shard: (3, 4), count: 5, block_ms: 6, ..feed::Query::new("c", 8) };
+    let changes = Changes { cursor: "c".into(), keys: vec!["k".into()], resets: vec![2..=3, 5..=6], caught_up: true };
+    pin("LevelBody", bodies.map(|body| LevelBody::Feed { ticket: 7, body }))
+        + &pin("ClientMessageV7", [ClientMessageV7::Changes { ticket: 7, query }])
+        + &pin("Changes", [changes])
+}
+
 fn encrypted_backup() -> String {
     let step = BackupStep::BeginEncrypted { member: "n".into(), origin: 1, epoch: 2, key_id: "k".into() };
     pin("AdminRequest", [AdminRequest::Backup(BackupRequest::Step { id: "i".into(), step })])
@@ -491,6 +508,7 @@ fn the_samples_of_version_9_keep_their_encodings() {
         forwarding(),
         zone(),
         client_failover(),
+        change_feed(),
         pin("LevelBody", [LevelBody::KeysInUse(Some(vec![5]))]),
         successors(),
         increments(),

@@ -20,18 +20,9 @@ const CONTEXT_BYTES_MAX: usize = 16 << 20;
 /// Returns the dots that at least `copies` of the replies to `Action::Context` contain, or that all contain if there are
 /// fewer replies. A write that only one owner has so far stays outside, because the client's next read may miss it.
 pub(crate) fn baseline(replies: &[Reply], copies: usize) -> Bytes {
-    // The entry at index n holds the dots that occur more than n times.
-    let mut counted = vec![Context::default(); copies.min(replies.len()).max(1)];
-    for reply in replies {
-        let Reply::Value(Some(encoded)) = reply else { continue };
-        let context = decode(encoded);
-        for at in (1..counted.len()).rev() {
-            let again = counted[at - 1].intersection(&context);
-            counted[at].join(&again);
-        }
-        counted[0].join(&context);
-    }
-    codec::encode_v7(&counted.pop().unwrap_or_default())
+    let context = |reply: &Reply| if let Reply::Value(Some(encoded)) = reply { Some(decode(encoded)) } else { None };
+    let contexts: Vec<Context> = replies.iter().filter_map(context).collect();
+    codec::encode_v7(&Context::common_to(copies.min(replies.len()), contexts.iter()))
 }
 
 /// A damaged context counts as empty, which can only abort a transaction.

@@ -5,9 +5,10 @@
 //! permanently. A removal in turn is sent with the value that replaced the removed entries (`replacements`).
 //!
 //! This file reads the log. `replacements` finds the value that a logged write has put in the place of removed entries, and
-//! `size` counts the log's entries and bytes.
+//! `size` counts the log's entries and bytes. `retention` keeps entries for the change feed.
 
 mod replacements;
+pub(super) mod retention;
 pub(super) mod size;
 
 use std::collections::btree_map::Entry;
@@ -276,7 +277,9 @@ impl Replica {
     ) -> Result<Option<Vec<LogRow>>, StoreError> {
         let Some(known) = self.known_op(overlay, partition, op_id)? else { return Ok(None) };
         let mut rows = Vec::new();
-        if self.is_replaying(partition) {
+        // The entries that only the change feed needs count as trimmed, or the search for a remover would read them all.
+        let retained = self.retention.dots(partition);
+        if self.is_replaying(partition) || retained.contains(known.dot) {
             return Ok(Some(rows));
         }
         let belongs_to_op = |entry: &LogEntry| entry.op_id == Some(op_id);
@@ -288,7 +291,7 @@ impl Replica {
             at += 1;
         }
         at = counter - 1;
-        while at > 0
+        while at > retained.upto(incarnation)
             && let Some(entry) = log_entry(overlay, partition, Dot { incarnation, counter: at })?.filter(belongs_to_op)
         {
             rows.push(log_row(overlay, partition, Dot { incarnation, counter: at }, entry)?);
@@ -304,6 +307,7 @@ impl Replica {
             unsearched: greatest_seen(&state.seen),
             log_start: state.log_start.clone(),
         };
+        search.log_start.join(&retained);
         let mut included: BTreeSet<Dot> = rows.iter().map(|row| row.dot).collect_tree();
         let (own, mut at, mut bytes) = (rows.len(), 0, 0);
         while let Some(row) = rows.get(at) {
@@ -323,7 +327,9 @@ impl Replica {
             {
                 rows.push(log_row(overlay, partition, by, entry)?);
             }
-            for (dot, entry) in replacing.into_iter().filter(|(dot, _)| included.insert(*dot)) {
+            for (dot, entry) in
+                replacing.into_iter().filter(|(dot, _)| !retained.contains(*dot) && included.insert(*dot))
+            {
                 rows.extend(Some(log_row(overlay, partition, dot, entry)?).filter(|row| !was_collected(row)));
             }
         }

@@ -1,0 +1,62 @@
+//! Runs a call of the change feed for any frontend.
+
+use std::time::Duration;
+
+use super::access::Caller;
+use super::member::Member;
+use super::{clock, runtime};
+use crate::data::acl::Action;
+use crate::data::failure::Failure;
+use crate::data::op::RequestError;
+use crate::node::feed::Call;
+use crate::wire::feed::{BLOCK_MS_MAX, Changes, POLL_MS, Query};
+
+/// The name of the feed in access rules.
+pub(crate) const COMMAND: &str = "tw.changes";
+
+/// Returns the next changes to the keys that `caller` may read. The wait for a change ends early once the client `has_left`.
+pub(crate) async fn changes(
+    node: &dyn Member,
+    mut query: Query,
+    caller: Option<&Caller>,
+    has_left: impl Fn() -> bool,
+) -> Result<Changes, RequestError> {
+    let caller = caller.map(|caller| caller.running(COMMAND));
+    let authorize = || caller.iter().try_for_each(|it| it.authorize(Action::Scan, COMMAND)).map_err(Failure::Denied);
+    authorize()?;
+    let until_us = clock::mono_us() + query.block_ms.min(BLOCK_MS_MAX) * 1_000;
+    loop {
+        let mut changes = read(node, &query).await?;
+        changes.keys.retain(|key| caller.as_ref().is_none_or(|caller| caller.allows(Action::Read(key))));
+        // The cursor must not pass keys that were hidden only because the user has lost the right to the feed.
+        authorize()?;
+        let left_us = until_us.saturating_sub(clock::mono_us());
+        if !changes.is_empty() || left_us == 0 || has_left() {
+            return Ok(changes);
+        }
+        if changes.caught_up || changes.cursor == query.cursor {
+            runtime::sleep(Duration::from_micros(left_us.min(POLL_MS * 1_000))).await;
+        }
+        query.cursor = changes.cursor;
+    }
+}
+
+/// Runs the rounds of one call. Owners that have just started or met decline until they have exchanged reports.
+async fn read(node: &dyn Member, query: &Query) -> Result<Changes, RequestError> {
+    let began_us = clock::mono_us();
+    let elapsed_us = || clock::mono_us().saturating_sub(began_us);
+    loop {
+        let mut call = Call::new(query, &node.view())?;
+        while !call.is_late(elapsed_us())
+            && let Some(round) = call.next_round()
+        {
+            call.accept(node.feed(round).await);
+        }
+        match call.finish() {
+            Err(RequestError::Unavailable { missing, .. })
+                if missing.is_empty() && elapsed_us() < query.timeout_us / 4 => {}
+            result => return result,
+        }
+        runtime::sleep(Duration::from_micros((query.timeout_us / 4).min(POLL_MS * 1_000))).await;
+    }
+}

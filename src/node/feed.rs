@@ -1,0 +1,194 @@
+//! One call of the change feed: decides which partitions to ask for how many keys, and advances the cursor.
+//!
+//! The first round counts the backlog of each partition. Further rounds divide the call's count among the partitions that
+//! have something to list. `shard::feed` finds an owner for each question. See `docs/design/change-feed.md`.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::data::context::Context;
+use crate::data::failure::{Failure, Feature, Invalid};
+use crate::data::id::{Namespace, Partition, hash64};
+use crate::data::op::{RequestError, ScanPage};
+use crate::ring::record::PROVENANCE_VERSION;
+use crate::ring::slot::slots_of;
+use crate::ring::view::View;
+use crate::wire::carriers::scan::feed_result;
+use crate::wire::codec;
+use crate::wire::feed::{Answer, COUNT_MAX, Changes, Position, Query, Question};
+use crate::wire::feed_cursor::Cursor;
+
+/// The most log entries and keys that one round reads, because one lane may have to read all of them in one batch.
+pub(super) const ROUND_ENTRIES_MAX: u32 = 4_000;
+const ROUNDS_MAX: u32 = 64;
+/// The shortest page of a listing. It keeps a call from resetting more partitions than it can begin to list.
+const LISTED_MIN: u32 = 32;
+/// A call accepts no further keys beyond this size.
+const KEY_BYTES_MAX: usize = 1 << 20;
+
+/// The questions that a node sends at once. Each lane takes those of its partitions, and returns their [`Answers`].
+#[derive(Debug)]
+pub(crate) struct Round {
+    pub questions: BTreeMap<Partition, Question>,
+    pub timeout_us: u64,
+}
+
+pub(super) type Answers = Vec<(Partition, Result<Answer, RequestError>)>;
+
+/// A partition that may have something to list.
+struct Task {
+    partition: Partition,
+    backlog: u64,
+    /// The dots from which the partition starts again. The cursor takes them with the first page of the listing.
+    reset: Option<Context>,
+}
+
+pub(crate) struct Call {
+    query: Query,
+    partitions: u16,
+    cursor: Cursor,
+    waiting: VecDeque<Task>,
+    asked: Vec<Task>,
+    rounds: u32,
+    keys: BTreeSet<Bytes>,
+    key_bytes: usize,
+    resets: BTreeSet<Partition>,
+    has_answer: bool,
+    error: Option<RequestError>,
+}
+
+impl Call {
+    pub fn new(query: &Query, view: &View) -> Result<Self, RequestError> {
+        let (partitions, (shard, shards)) = (view.layout.partitions, query.shard);
+        if view.version() < PROVENANCE_VERSION {
+            return Err(Failure::NotFinalized(Feature::Feed).into());
+        } else if query.namespace.0 >= Namespace::COUNT {
+            return Err(Failure::Invalid(Invalid::Namespace).into());
+        } else if shard >= shards || shards > partitions {
+            return Err(Failure::Invalid(Invalid::FeedShard).into());
+        }
+        let mut cursor = match query.cursor.as_str() {
+            "0" | "$" => Cursor::default(),
+            text => Cursor::decode(text).ok_or(Failure::Invalid(Invalid::FeedCursor))?,
+        };
+        let source = hash64(&codec::encode(&(view.origin(), query.namespace, &query.prefix)));
+        let is_foreign = std::mem::replace(&mut cursor.source, source) != source;
+        let start_of = |shard: u16| (u32::from(shard) * u32::from(partitions) / u32::from(shards)) as u16;
+        let share = start_of(shard)..start_of(shard + 1);
+        cursor.positions.retain(|partition, _| !is_foreign && share.contains(&partition.0));
+        let first = cursor.first.clamp(share.start, share.end);
+        let in_turn = (first..share.end).chain(share.start..first).map(Partition);
+        Ok(Self {
+            query: Query { count: query.count.clamp(1, COUNT_MAX), ..query.clone() },
+            partitions,
+            cursor,
+            waiting: in_turn.map(|partition| Task { partition, backlog: 0, reset: None }).collect(),
+            asked: Vec::new(),
+            rounds: 0,
+            keys: BTreeSet::new(),
+            key_bytes: 0,
+            resets: BTreeSet::new(),
+            has_answer: false,
+            error: None,
+        })
+    }
+
+    /// Returns true if a call that has run for `elapsed_us` must start no further round. The first round lists nothing.
+    pub fn is_late(&self, elapsed_us: u64) -> bool {
+        self.rounds > 1 && elapsed_us > self.query.timeout_us / 4
+    }
+
+    /// Returns the next round, or `None` if the reply is complete. A reply that is half full is not worth a further round.
+    pub fn next_round(&mut self) -> Option<Arc<Round>> {
+        let is_full = 2 * self.keys.len() >= self.query.count as usize || self.key_bytes >= KEY_BYTES_MAX;
+        if is_full || self.waiting.is_empty() || self.rounds == ROUNDS_MAX {
+            return None;
+        }
+        // Logs come first, because they are trimmed. A listing that has begun precedes a further reset.
+        self.waiting.make_contiguous().sort_by_key(|task| (task.backlog == 0, task.reset.is_some()));
+        let mut left = ROUND_ENTRIES_MAX.min(self.query.count - self.keys.len() as u32);
+        let (listed, mut questions) = (LISTED_MIN.max(left / self.waiting.len() as u32), BTreeMap::new());
+        while left > 0
+            && let Some(task) = self.waiting.pop_front()
+        {
+            let limit = match task.backlog {
+                _ if self.rounds == 0 => 0,
+                0 => listed.min(left),
+                backlog => backlog.min(u64::from(left)) as u32,
+            };
+            let position = match task.reset.clone() {
+                Some(seen) => Some(Position { seen, unlisted: Some(0) }),
+                None => self.cursor.positions.get(&task.partition).cloned(),
+            };
+            questions.insert(task.partition, Question { namespace: self.query.namespace, position, limit });
+            self.asked.push(task);
+            left -= limit;
+        }
+        self.rounds += 1;
+        Some(Arc::new(Round { questions, timeout_us: self.query.timeout_us / 2 }))
+    }
+
+    /// Accepts the lanes' replies to the last round. A partition without an answer keeps its position.
+    pub fn accept(&mut self, pages: Vec<Result<ScanPage, RequestError>>) {
+        let (mut answers, mut cause) = (BTreeMap::new(), RequestError::Overloaded("no lane has answered".into()));
+        for page in pages {
+            match page.and_then(|page| feed_result::<Answers>(&page)) {
+                Ok(share) => answers.extend(share),
+                Err(error) => cause = error,
+            }
+        }
+        for task in std::mem::take(&mut self.asked) {
+            match answers.remove(&task.partition).unwrap_or_else(|| Err(cause.clone())) {
+                Ok(answer) => self.advance(task, answer),
+                Err(error) => self.error = Some(error),
+            }
+        }
+    }
+
+    fn advance(&mut self, task: Task, answer: Answer) {
+        let partition = task.partition;
+        self.has_answer = true;
+        match answer {
+            Answer::Reset(seen) if self.query.cursor == "$" => {
+                self.cursor.positions.insert(partition, Position { seen, unlisted: None });
+            }
+            Answer::Reset(seen) => self.waiting.push_back(Task { partition, backlog: 0, reset: Some(seen) }),
+            Answer::Page { position, keys, backlog } if self.key_bytes < KEY_BYTES_MAX => {
+                if let Some(position) = position {
+                    self.resets.extend(task.reset.map(|_| partition));
+                    self.cursor.positions.insert(partition, position);
+                    self.cursor.first = partition.0 + 1;
+                }
+                for key in keys.into_iter().filter(|key| key.starts_with(&self.query.prefix)) {
+                    self.key_bytes += key.len();
+                    self.keys.insert(key);
+                }
+                if backlog > 0 || self.cursor.positions.get(&partition).is_some_and(|it| it.unlisted.is_some()) {
+                    self.waiting.push_back(Task { partition, backlog, reset: None });
+                }
+            }
+            Answer::Page { .. } | Answer::Declined => self.waiting.push_back(task),
+        }
+    }
+
+    /// Returns the reply. It fails if no partition has answered, or if a cursor that starts now would lack a partition.
+    pub fn finish(self) -> Result<Changes, RequestError> {
+        let caught_up = match self.error {
+            Some(error) if !self.has_answer || self.query.cursor == "$" => return Err(error),
+            Some(_) => false,
+            None => self.waiting.is_empty(),
+        };
+        let mut resets: Vec<RangeInclusive<u16>> = Vec::new();
+        for partition in self.resets {
+            let (first, last) = slots_of(partition, self.partitions).into_inner();
+            match resets.last_mut() {
+                Some(range) if *range.end() + 1 == first => *range = *range.start()..=last,
+                _ => resets.push(first..=last),
+            }
+        }
+        Ok(Changes { cursor: self.cursor.encode(), keys: self.keys.into_iter().collect(), resets, caught_up })
+    }
+}

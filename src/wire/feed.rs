@@ -1,0 +1,97 @@
+//! The messages of the change feed. They need cluster version 9, and are encoded by position.
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::data::context::Context;
+use crate::data::id::Namespace;
+
+/// The most keys that one call may ask for.
+pub(crate) const COUNT_MAX: u32 = 10_000;
+/// The longest time for which a call waits for a change.
+pub(crate) const BLOCK_MS_MAX: u64 = 30_000;
+/// The pause between two attempts of a consumer that waits for a change.
+pub(crate) const POLL_MS: u64 = 250;
+
+/// A consumer's request for the changes after its cursor.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Query {
+    pub cursor: String,
+    pub namespace: Namespace,
+    pub prefix: Bytes,
+    /// The consumer's number, and the number of consumers that share the partitions.
+    pub shard: (u16, u16),
+    pub count: u32,
+    pub block_ms: u64,
+    /// The time limit of the call, in addition to `block_ms`.
+    pub timeout_us: u64,
+}
+
+impl Query {
+    pub fn new(cursor: impl Into<String>, timeout_us: u64) -> Self {
+        let (cursor, namespace) = (cursor.into(), Namespace::default());
+        Self { cursor, namespace, prefix: Bytes::new(), shard: (0, 1), count: 1_000, block_ms: 0, timeout_us }
+    }
+}
+
+/// One page of the change feed.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Changes {
+    /// The position after this page. Store it once the page has been processed.
+    pub cursor: String,
+    /// The keys that may have been written or deleted. A strict quorum read includes those changes.
+    pub keys: Vec<Bytes>,
+    /// The ranges of slots whose changes are unknown. The consumer must reread or drop each key that it holds in them.
+    /// This page and the following ones list their current keys.
+    pub resets: Vec<RangeInclusive<u16>>,
+    /// True if every partition has answered, and none had further keys to list.
+    pub caught_up: bool,
+}
+
+impl Changes {
+    /// Returns true if the page has no key and no reset.
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty() && self.resets.is_empty()
+    }
+}
+
+/// A consumer's progress in one partition.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Position {
+    /// The dots whose keys have been listed, or are left to the listing after a reset.
+    pub seen: Context,
+    /// The key hash at which the listing after a reset continues.
+    pub unlisted: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Question {
+    pub namespace: Namespace,
+    /// `None` asks for an [`Answer::Reset`].
+    pub position: Option<Position>,
+    /// The most log entries to read, and keys to list. With 0, the owner only counts its backlog.
+    pub limit: u32,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) enum Answer {
+    /// `position` is `None` for a limit of 0. `backlog` counts the log entries that remain to be listed.
+    Page {
+        position: Option<Position>,
+        keys: Vec<Bytes>,
+        backlog: u64,
+    },
+    /// The owner's log cannot continue from the position. A majority of the owners hold these dots.
+    Reset(Context),
+    Declined,
+}
+
+/// A message between the consumer's node and an owner of one partition.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) enum FeedBody {
+    Ask(Question),
+    Answer(Answer),
+}
