@@ -38,6 +38,7 @@ pub mod list;
 #[doc(hidden)]
 pub mod mutation;
 mod namespace;
+pub(crate) mod notification;
 #[doc(hidden)]
 pub mod object;
 pub mod op;

@@ -18,6 +18,7 @@ use super::recovery::{EPOCH_LEAP, Recovery};
 use super::view::View;
 use crate::data::choices::{Choices, Rule};
 use crate::data::id::{NodeId, Partition};
+use crate::data::notification::Notified;
 
 /// The cluster (protocol) version until the cluster is finalized. Nodes of the first release support only this version.
 pub(crate) const FIRST_VERSION: u16 = 5;
@@ -109,6 +110,8 @@ pub(crate) struct Record {
     pub salt: u64,
     /// Always `All` below cluster version 8.
     pub fallbacks: Fallbacks,
+    /// The keyspace events that the nodes publish. Empty below cluster version 9.
+    pub notified: Notified,
 }
 
 /// An operator's request to change the cluster's layout, policies or protocol version.
@@ -135,6 +138,8 @@ pub(crate) enum Command {
     /// This and the following variant need cluster version 8.
     SetFallbacks(Fallbacks),
     SetLevels(Policy, Choices),
+    /// Needs cluster version 9.
+    SetNotified(Notified),
 }
 
 /// The reason why a [`Command`] was not carried out.
@@ -200,6 +205,7 @@ impl Record {
             levels: BTreeMap::new(),
             salt: 0,
             fallbacks: Fallbacks::All,
+            notified: Notified::NONE,
         }
     }
 
@@ -275,6 +281,7 @@ impl Record {
             Command::RemovePolicy(policy) => !self.policies.contains(policy) && !self.levels.contains_key(policy),
             Command::SetLevels(policy, choices) => self.levels.get(policy) == Some(choices),
             Command::SetFallbacks(wanted) => self.fallbacks.settled() == wanted.settled(),
+            Command::SetNotified(wanted) => self.notified == *wanted,
         }
     }
 
@@ -287,6 +294,12 @@ impl Record {
             Command::SetLevels(policy, choices) => self.with_policy(policy, Some(Rule::Levels(*choices))),
             Command::RemovePolicy(policy) => self.with_policy(policy, None),
             Command::SetFallbacks(wanted) => self.with_fallbacks(*wanted, is_up),
+            Command::SetNotified(_) if self.version < PROVENANCE_VERSION => Err(CommandError::BadPolicy(
+                "keyspace notifications need cluster version 9; run `tidewater upgrade finalize` first".into(),
+            )),
+            // A new epoch would restart the current phase of a layout change.
+            Command::SetNotified(_) if !self.is_stable() => Err(CommandError::InProgress),
+            Command::SetNotified(notified) => Ok(Self { notified: *notified, ..self.successor() }),
             _ if self.version == FIRST_VERSION => Err(CommandError::NotFinalized),
             Command::Apply(layout) => self.after_apply(layout, is_up),
             Command::Abort { version } => self.after_abort(*version, is_up),

@@ -1,4 +1,4 @@
-//! The encoded form of the cluster record. Without policies, salt and circles, it has the bytes of protocol version 6.
+//! The encoded form of the cluster record. Without its optional settings and salt, it has the bytes of protocol version 6.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +10,7 @@ use super::policy::Policy;
 use super::record::{Change, Record};
 use crate::data::choices::Choices;
 use crate::data::id::NodeId;
+use crate::data::notification::Notified;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct EncodedRecord {
@@ -48,6 +49,15 @@ enum OptionalParts {
         fallbacks: Fallbacks,
         levels: BTreeMap<Policy, Choices>,
     },
+    /// Needs cluster version 9.
+    WithNotified {
+        change: Option<Change>,
+        policies: BTreeSet<Policy>,
+        salt: u64,
+        fallbacks: Fallbacks,
+        levels: BTreeMap<Policy, Choices>,
+        notified: Notified,
+    },
 }
 
 impl From<Record> for EncodedRecord {
@@ -65,8 +75,12 @@ impl From<Record> for EncodedRecord {
             levels,
             salt,
             fallbacks,
+            notified,
         } = record;
         let optional = match change {
+            change if !notified.is_empty() => {
+                OptionalParts::WithNotified { change, policies, salt, fallbacks, levels, notified }
+            }
             change if !levels.is_empty() => OptionalParts::WithLevels { change, policies, salt, fallbacks, levels },
             change if !fallbacks.is_all() => OptionalParts::WithFallbacks { change, policies, salt, fallbacks },
             change if !policies.is_empty() || salt != 0 => OptionalParts::All { change, policies, salt },
@@ -80,7 +94,7 @@ impl From<Record> for EncodedRecord {
 impl From<EncodedRecord> for Record {
     fn from(encoded: EncodedRecord) -> Self {
         let EncodedRecord { origin, epoch, settled, version, layout, optional, evicted, joined } = encoded;
-        let mut levels = BTreeMap::new();
+        let (mut levels, mut notified) = (BTreeMap::new(), Notified::NONE);
         let (change, policies, salt, fallbacks) = match optional {
             OptionalParts::None => (None, BTreeSet::new(), 0, Fallbacks::All),
             OptionalParts::Change(change) => (Some(change), BTreeSet::new(), 0, Fallbacks::All),
@@ -90,7 +104,25 @@ impl From<EncodedRecord> for Record {
                 levels = stored;
                 (change, policies, salt, fallbacks)
             }
+            OptionalParts::WithNotified { change, policies, salt, fallbacks, levels: stored, notified: events } => {
+                (levels, notified) = (stored, events);
+                (change, policies, salt, fallbacks)
+            }
         };
-        Self { origin, epoch, settled, version, layout, change, evicted, joined, policies, levels, salt, fallbacks }
+        Self {
+            origin,
+            epoch,
+            settled,
+            version,
+            layout,
+            change,
+            evicted,
+            joined,
+            policies,
+            levels,
+            salt,
+            fallbacks,
+            notified,
+        }
     }
 }

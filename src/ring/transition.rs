@@ -17,6 +17,7 @@ use super::record::{FIRST_VERSION, Phase, Record};
 use super::view::View;
 use crate::data::choices::{KeyPolicy, Rule};
 use crate::data::id::{NodeId, Partition};
+use crate::data::notification::Notified;
 use crate::data::op::Key;
 
 /// The lookup data of one cluster record (the agreed layout and the state of its change), shared by all views of it.
@@ -26,6 +27,7 @@ pub(super) struct Epoch {
     origin: u64,
     policies: Vec<Arc<KeyPolicy>>,
     fallbacks: Fallbacks,
+    notified: Notified,
     version: u16,
     settled: u64,
     evicted: Vec<NodeId>,
@@ -45,6 +47,7 @@ impl Epoch {
         origin: 0,
         policies: Vec::new(),
         fallbacks: Fallbacks::All,
+        notified: Notified::NONE,
         version: FIRST_VERSION,
         settled: 0,
         evicted: Vec::new(),
@@ -66,6 +69,7 @@ impl View {
             origin: record.origin ^ record.salt,
             policies: record.key_policies().into_iter().map(Arc::new).collect(),
             fallbacks: record.fallbacks,
+            notified: record.notified,
             version: record.version,
             settled: record.settled,
             evicted: record.evicted.iter().copied().collect(),
@@ -93,6 +97,12 @@ impl View {
     /// Returns the number that identifies the cluster in session tokens. A restore changes it.
     pub(crate) fn origin(&self) -> u64 {
         self.epoch.origin
+    }
+
+    /// Returns the keyspace events that the nodes publish.
+    #[inline]
+    pub(crate) fn notified(&self) -> Notified {
+        self.epoch.notified
     }
 
     pub(crate) fn has_policies(&self) -> bool {

@@ -199,6 +199,7 @@ impl Job<'_> {
             missing,
             encryption: cipher.map(Cipher::encryption).transpose()?,
             policies: self.record.policies.clone(),
+            notified: self.record.notified,
             levels: self.record.levels.clone().into_iter().collect(),
             // During a change, nodes outside a circle may hold its writes. The restored cluster must then ask every member.
             fallbacks: if self.record.is_stable() { self.record.fallbacks } else { Default::default() },

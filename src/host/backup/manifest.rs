@@ -15,6 +15,7 @@ use super::settings::is_plain_name;
 use crate::data::choices::Choices;
 use crate::data::collect::CollectTree;
 use crate::data::id::{Incarnation, NodeId};
+use crate::data::notification::Notified;
 use crate::node::backup::restored_record;
 use crate::ring::circle::Fallbacks;
 use crate::ring::layout::Layout;
@@ -64,6 +65,8 @@ pub(crate) struct Manifest {
     pub levels: Vec<(Policy, Choices)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<Encryption>,
+    #[serde(default, skip_serializing_if = "Notified::is_empty")]
+    pub notified: Notified,
 }
 
 /// The size limits set on the backup's coordinator. A restored node needs them to serve the largest keys and values.
@@ -157,7 +160,7 @@ impl Manifest {
     pub(crate) fn restored_record(&self, restore_id: &str, layout: &Layout) -> Record {
         let record = restored_record(&self.id, restore_id, (self.epoch, self.cluster_version), layout);
         let levels = self.levels.iter().cloned().collect_tree();
-        Record { policies: self.policies.clone(), levels, fallbacks: self.fallbacks, ..record }
+        Record { policies: self.policies.clone(), levels, fallbacks: self.fallbacks, notified: self.notified, ..record }
     }
 
     /// Returns the files and inventories of all members.

@@ -5,11 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
-use super::port::AdminCaller;
+use super::port::{AdminCaller, Submitter};
 use super::witness;
 use crate::data::id::Partition;
 use crate::host::clock;
@@ -24,7 +23,7 @@ use crate::node::handover::Progress;
 use crate::node::replica::upper_bound;
 use crate::ring::circle::Fallbacks;
 use crate::ring::layout::{Layout, Member};
-use crate::ring::record::{Command, CommandError, LATEST_VERSION, OUTCOMES_VERSION, SNAPSHOTS_VERSION};
+use crate::ring::record::{CommandError, LATEST_VERSION, OUTCOMES_VERSION, SNAPSHOTS_VERSION};
 use crate::storage::Space;
 use crate::wire::admin::{AdminReply, AdminRequest, ControlStatus};
 use crate::wire::status::{LANES_SILENT, SyncStatus};
@@ -38,7 +37,6 @@ const SETTINGS_WAIT: Duration = Duration::from_millis(250);
 pub(super) struct AdminTask {
     handle: Handle,
     shared: Arc<LaneShared>,
-    commands: mpsc::Sender<(AdminCaller, Command)>,
     /// This node as its configuration describes it.
     member: Member,
     /// The placement hash of the layout with which this node would start after losing its disk, unless it has `join`.
@@ -57,12 +55,11 @@ impl AdminTask {
         launcher: Arc<dyn Launcher>,
         handle: Handle,
         shared: Arc<LaneShared>,
-        commands: mpsc::Sender<(AdminCaller, Command)>,
     ) -> Self {
         let member =
             settings.member.as_ref().or(config.member()).expect("a valid configuration lists its own node").clone();
         let configured_hash = config.first_layout().filter(|_| settings.join.is_empty()).map(Layout::hash);
-        Self { handle, shared, commands, member, configured_hash, launcher, join_check: None, staged: VecDeque::new() }
+        Self { handle, shared, member, configured_hash, launcher, join_check: None, staged: VecDeque::new() }
     }
 
     pub(super) async fn run(
@@ -90,7 +87,7 @@ impl AdminTask {
             AdminRequest::Staged { hash } => AdminReply::Staged(
                 self.staged.iter().find(|(staged, _)| *staged == hash).map(|(_, layout)| layout.clone()),
             ),
-            AdminRequest::Run(command) => return self.pass_on(caller, command),
+            AdminRequest::Run(command) => return self.handle.control().submit(Submitter::Admin(caller), command),
             AdminRequest::Users(request) => {
                 let (link, node) = (caller.link.clone(), self.handle.clone());
                 return self.handle.access().serve(&link, request, move |mut reply| {
@@ -110,15 +107,6 @@ impl AdminTask {
             }
         };
         caller.reply(reply);
-    }
-
-    fn pass_on(&self, caller: AdminCaller, command: Command) {
-        match self.commands.try_send((caller, command)) {
-            Ok(()) => {}
-            Err(TrySendError::Full((caller, _))) => caller.reply(AdminReply::Refused(CommandError::Busy)),
-            // The control task ends when the store stops.
-            Err(TrySendError::Closed((caller, _))) => caller.reply(AdminReply::Refused(CommandError::NotAVoter)),
-        }
     }
 
     fn stage(&mut self, hash: u64, layout: Layout) -> AdminReply {
@@ -177,7 +165,7 @@ impl AdminTask {
         let mut record = (*snapshot.record).clone();
         // An earlier command line cannot decode these fields. A joining node stores the record, so it gets all of it.
         if link.peer().role() == Role::Client {
-            record.fallbacks = Fallbacks::All;
+            (record.fallbacks, record.notified) = (Fallbacks::All, Default::default());
             if link.protocol().version() < OUTCOMES_VERSION {
                 record.levels.clear();
             }

@@ -47,6 +47,7 @@ fn record() -> Record {
         levels: [].into(),
         salt: 0,
         fallbacks: Default::default(),
+        notified: Default::default(),
     }
 }
 

@@ -21,7 +21,7 @@ mod witness;
 
 use std::sync::Arc;
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::handle::Handle;
@@ -73,12 +73,10 @@ impl ControlTasks {
         folder: Arc<DataFolder>,
         age: StoreAge,
     ) -> Self {
-        let ControlInputs { messages, requests } = inputs;
-        // The control plane works on one command at a time, so a longer queue would only delay the refusal.
-        let (command_sender, commands) = mpsc::channel(1);
+        let ControlInputs { messages, requests, commands } = inputs;
         let [(stop_control, control_stopped), (stop_admin, admin_stopped)] = [(); 2].map(|()| oneshot::channel());
         let control = task::ControlTask::new(config, state, handle.clone(), shared.clone(), folder, age);
-        let admin = admin::AdminTask::new(config, settings, launcher, handle.clone(), shared.clone(), command_sender);
+        let admin = admin::AdminTask::new(config, settings, launcher, handle.clone(), shared.clone());
         let tasks =
             [spawn(control.run(messages, commands, control_stopped)), spawn(admin.run(requests, admin_stopped))];
         let mut watcher = JoinSet::new();

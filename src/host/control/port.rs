@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::data::id::NodeId;
 use crate::host::backup::BackupPort;
@@ -15,7 +17,7 @@ use crate::net::link::Link;
 use crate::node::control::ControlState;
 use crate::node::handover::Progress;
 use crate::ring::layout::Layout;
-use crate::ring::record::{CommandError, Record};
+use crate::ring::record::{Command, CommandError, Record};
 use crate::ring::view::View;
 use crate::wire::admin::{AdminFrame, AdminReply, AdminRequest};
 use crate::wire::codec;
@@ -26,6 +28,9 @@ use crate::wire::frame::Class;
 const MESSAGES_MAX: usize = 1_024;
 /// The most admin requests that may wait. Further ones are refused.
 const REQUESTS_MAX: usize = 64;
+/// A frontend's command waits for its turn, and then for the other members, in at most this many pauses each.
+const PAUSES_MAX: usize = 100;
+const PAUSE: Duration = Duration::from_millis(20);
 
 /// The stored cluster record and this node's progress in any layout change, as the control task last published them.
 #[derive(Clone)]
@@ -75,16 +80,36 @@ impl AdminCaller {
     }
 }
 
+/// The sender of a command, which waits for its outcome.
+pub(super) enum Submitter {
+    Admin(AdminCaller),
+    /// A frontend of this node, which has checked and audited its client.
+    Frontend(oneshot::Sender<Result<(), CommandError>>),
+}
+
+impl Submitter {
+    pub(super) fn reply(self, outcome: Result<(), CommandError>) {
+        match self {
+            Self::Admin(caller) => caller.reply(outcome.map_or_else(AdminReply::Refused, |()| AdminReply::Done)),
+            Self::Frontend(sender) => drop(sender.send(outcome)),
+        }
+    }
+}
+
 /// The receiving ends of a [`ControlPort`]'s queues.
 pub(in crate::host) struct ControlInputs {
     pub(super) messages: mpsc::Receiver<(NodeId, ControlMessage)>,
     pub(super) requests: mpsc::Receiver<(AdminCaller, AdminRequest)>,
+    pub(super) commands: mpsc::Receiver<(Submitter, Command)>,
 }
 
 /// The interface of the control and admin tasks. No method blocks.
 pub(in crate::host) struct ControlPort {
     messages: mpsc::Sender<(NodeId, ControlMessage)>,
     requests: mpsc::Sender<(AdminCaller, AdminRequest)>,
+    commands: mpsc::Sender<(Submitter, Command)>,
+    /// The latest epoch with which the shards of all members that are up are known to work.
+    pub(super) common_epoch: AtomicU64,
     /// The peers that get this node's epoch at the next tick. Only recently linked peers are added, so it stays small.
     to_greet: Mutex<BTreeSet<NodeId>>,
     /// Each lane's progress as of its latest commit.
@@ -100,9 +125,13 @@ impl ControlPort {
     pub(in crate::host) fn new(config: &NodeConfig, state: &ControlState, lanes: usize) -> (Arc<Self>, ControlInputs) {
         let (message_sender, messages) = mpsc::channel(MESSAGES_MAX);
         let (request_sender, requests) = mpsc::channel(REQUESTS_MAX);
+        // The control plane works on one command at a time, so a longer queue would only delay the refusal.
+        let (command_sender, commands) = mpsc::channel(1);
         let port = Self {
             messages: message_sender,
             requests: request_sender,
+            commands: command_sender,
+            common_epoch: AtomicU64::new(0),
             to_greet: Mutex::default(),
             progress: (0..lanes).map(|_| Mutex::default()).collect(),
             page_bytes: AtomicU64::new(0),
@@ -111,7 +140,7 @@ impl ControlPort {
             snapshot: watch::Sender::new(Snapshot::new(state, config.first_layout(), 0)),
             backups: BackupPort::default(),
         };
-        (Arc::new(port), ControlInputs { messages, requests })
+        (Arc::new(port), ControlInputs { messages, requests, commands })
     }
 
     pub(in crate::host) fn backups(&self) -> &BackupPort {
@@ -128,6 +157,41 @@ impl ControlPort {
         if let Err(refused) = self.requests.try_send((AdminCaller { link: link.clone(), ticket }, request)) {
             refused.into_inner().0.reply(AdminReply::Refused(CommandError::Busy));
         }
+    }
+
+    /// Queues a command for the control task.
+    pub(super) fn submit(&self, submitter: Submitter, command: Command) {
+        match self.commands.try_send((submitter, command)) {
+            Ok(()) => {}
+            Err(TrySendError::Full((submitter, _))) => submitter.reply(Err(CommandError::Busy)),
+            // The control task ends when the store stops.
+            Err(TrySendError::Closed((submitter, _))) => submitter.reply(Err(CommandError::NotAVoter)),
+        }
+    }
+
+    /// Carries out a frontend's command. Many instances of an application may send the same one as they start.
+    pub(in crate::host) async fn run(&self, command: Command) -> Result<(), CommandError> {
+        for pauses_left in (0..PAUSES_MAX).rev() {
+            if self.snapshot().record.reflects(&command) {
+                break;
+            }
+            let (sender, outcome) = oneshot::channel();
+            self.submit(Submitter::Frontend(sender), command.clone());
+            match outcome.await.unwrap_or(Err(CommandError::Undecided)) {
+                Ok(()) => break,
+                Err(CommandError::Busy) if pauses_left > 0 => tokio::time::sleep(PAUSE).await,
+                Err(error) => return Err(error),
+            }
+        }
+        // The client's next command may go to any member.
+        let record = self.snapshot().record;
+        for _ in 0..PAUSES_MAX {
+            if !record.is_stable() || self.common_epoch.load(Ordering::SeqCst) >= record.epoch {
+                break;
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        Ok(())
     }
 
     /// Schedules sending this node's epoch (revision of the cluster record) to a peer that has just connected or whose

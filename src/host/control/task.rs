@@ -1,13 +1,14 @@
 //! The task that drives [`Control`]. It fsyncs changed state and publishes any new record before it sends messages.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
-use super::port::{AdminCaller, Snapshot};
+use super::port::{Snapshot, Submitter};
 use super::startup::{StoreAge, is_store_empty, store_state};
 use super::{RETIRED, SUPERSEDED, refused};
 use crate::data::choices::Rule;
@@ -24,7 +25,6 @@ use crate::ring::circle::Fallbacks;
 use crate::ring::layout::Layout;
 use crate::ring::record::{Command, CommandError, LATEST_VERSION, Record};
 use crate::storage::{DataFolder, StoreError};
-use crate::wire::admin::AdminReply;
 use crate::wire::control::ControlMessage;
 use crate::wire::frame::Class;
 use crate::wire::peer_frame::PeerFrame;
@@ -39,7 +39,7 @@ pub(super) struct ControlTask {
     /// True if this process has created the data directory.
     is_first_start: bool,
     /// The client that waits for the outcome of the command in progress.
-    caller: Option<AdminCaller>,
+    caller: Option<Submitter>,
     /// The question to a refused node that is in flight. There is at most one.
     inquiry: JoinSet<Option<(NodeId, Record)>>,
 }
@@ -76,7 +76,7 @@ impl ControlTask {
     pub(super) async fn run(
         mut self,
         mut messages: mpsc::Receiver<(NodeId, ControlMessage)>,
-        mut commands: mpsc::Receiver<(AdminCaller, Command)>,
+        mut commands: mpsc::Receiver<(Submitter, Command)>,
         mut stopped: oneshot::Receiver<()>,
     ) {
         let mut ticks = tokio::time::interval(Duration::from_micros(TICK_US));
@@ -103,7 +103,7 @@ impl ControlTask {
         self.handle.control().set_done(false);
         self.handle.control().set_listening(false);
         if let Some(caller) = self.caller.take() {
-            caller.reply(AdminReply::Refused(CommandError::Undecided));
+            caller.reply(Err(CommandError::Undecided));
         }
     }
 
@@ -139,13 +139,17 @@ impl ControlTask {
         self.control.handle(clock::mono_us(), from, message, out);
     }
 
-    fn submit(&mut self, caller: AdminCaller, command: Command, out: &mut ControlOutbox) {
+    fn submit(&mut self, caller: Submitter, command: Command, out: &mut ControlOutbox) {
         let described = describe_command(&command, self.control.record());
-        tracing::info!(client = caller.link.peer().name(), "command: {described}");
-        self.handle.access().link(&caller.link).audit("cluster command", &described);
+        if let Submitter::Admin(caller) = &caller {
+            tracing::info!(client = caller.link.peer().name(), "command: {described}");
+            self.handle.access().link(&caller.link).audit("cluster command", &described);
+        } else {
+            tracing::info!("command: {described}");
+        }
         match self.control.submit(clock::mono_us(), command, out) {
             Ok(()) => self.caller = Some(caller),
-            Err(error) => caller.reply(AdminReply::Refused(error)),
+            Err(error) => caller.reply(Err(error)),
         }
     }
 
@@ -169,6 +173,9 @@ impl ControlTask {
         self.handle.control().set_done(self.control.is_done());
         self.handle.control().set_listening(self.control.is_listening());
         self.handle.control().set_founding(self.control.is_founding());
+        if self.control.is_done_everywhere() {
+            self.handle.control().common_epoch.store(self.control.record().epoch, Ordering::SeqCst);
+        }
         for (to, message) in out.sends {
             if let Some(link) = self.shared.peers.control_link(to)
                 && link.protocol().version() >= message.body.protocol()
@@ -180,7 +187,7 @@ impl ControlTask {
         if let Some(outcome) = out.outcome
             && let Some(caller) = self.caller.take()
         {
-            caller.reply(outcome.map_or_else(AdminReply::Refused, |()| AdminReply::Done));
+            caller.reply(outcome);
         }
         Ok(())
     }
@@ -264,6 +271,7 @@ fn describe_command(command: &Command, record: &Record) -> String {
         Command::SetLevels(policy, choices) => format!("set the policy for {policy} to {}", Rule::Levels(*choices)),
         Command::SetFallbacks(Fallbacks::Circle) => "limit the fallback nodes to circles".to_owned(),
         Command::SetFallbacks(_) => "make all members fallback nodes".to_owned(),
+        Command::SetNotified(notified) => format!("set notify-keyspace-events to \"{notified}\""),
         Command::Recover(recovery) => {
             let lost = record.members().filter(|member| recovery.lost.contains(&member.id));
             lost.fold("recover without".to_owned(), |text, member| format!("{text} {}", member.name))

@@ -16,19 +16,20 @@ use super::Handle;
 use super::broadcast::Broadcast;
 use crate::data::context::Context;
 use crate::data::id::NodeId;
+use crate::data::notification::{Notice, Notified};
 use crate::data::op::{Key, RequestError};
 use crate::host::clock;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::wakeups::{self, Place, Wakeups};
 use crate::net::link::{Link, SendError};
 use crate::ring::layout::Member;
-use crate::ring::record::SNAPSHOTS_VERSION;
+use crate::ring::record::{Command, CommandError, SNAPSHOTS_VERSION};
 use crate::ring::slot;
 use crate::ring::view::View;
 use crate::wire::frame::Class;
 use crate::wire::interest::Interest;
 use crate::wire::peer_frame::PeerFrame;
-use crate::wire::relay::{Audience, Question, RelayMessage};
+use crate::wire::relay::{Audience, Publication, Question, RelayMessage};
 
 /// The backlog of a congested link. Publishers wait for such a link if its peer is up; other relayed messages are dropped.
 const CONGESTED: Backlog = Backlog { bytes: 16 << 20, frames: 24 << 10 };
@@ -170,6 +171,29 @@ impl Handle {
         Ok(broadcast)
     }
 
+    /// Selects the keyspace events of the whole cluster.
+    pub(crate) async fn set_notified(&self, notified: Notified) -> Result<(), CommandError> {
+        self.control().run(Command::SetNotified(notified)).await
+    }
+
+    /// Publishes keyspace events. A write never waits for a subscriber, so a congested link drops them.
+    pub(in crate::host) fn publish_notices(&self, notices: Vec<Notice>) {
+        let view = self.view();
+        for (channel, payload) in notices.into_iter().flat_map(|notice| view.notified().messages(notice)) {
+            let (publication, mut frame) = (Publication { is_sharded: false, channel, payload }, None);
+            for node in view.peers_of(self.me()).map(|member| member.id) {
+                let link = self.inner.shared.peers.control_link(node);
+                let encode = || PeerFrame::Relay(RelayMessage::Publish(publication.clone())).encode();
+                if link.is_none_or(|link| !self.is_unwanted(&publication, node, &link))
+                    && !self.send_relayed(node, frame.get_or_insert_with(encode))
+                {
+                    self.inner.relay.unsent.fetch_add(1, Ordering::Relaxed);
+                }
+            }
+            self.ask_subscribers(&Question::Deliver(publication));
+        }
+    }
+
     fn ask_subscribers(&self, question: &Question) -> Audience {
         let subscribers = lock(&self.inner.relay.subscribers).as_ref().and_then(Weak::upgrade);
         let Some(subscribers) = subscribers else { return Audience::Counts(Vec::new()) };
@@ -212,7 +236,7 @@ impl Handle {
         })
     }
 
-    /// Returns how often a published message was not sent to a member, because the member or its link was down.
+    /// Returns how often a published message was not sent to a member, because the member was down or its link could not take it.
     pub(crate) fn unsent_publications(&self) -> u64 {
         self.inner.relay.unsent.load(Ordering::Relaxed)
     }

@@ -147,6 +147,11 @@ impl Control {
         self.done.contains(&self.me)
     }
 
+    /// Returns true if every member that is up has reported that its shards work with the current record.
+    pub(crate) fn is_done_everywhere(&self) -> bool {
+        self.is_done() && self.up.is_subset(&self.done)
+    }
+
     /// Runs the timers. `up` lists the members that are up. `finished` is the epoch (revision of the cluster record)
     /// whose layout-change work all of this node's shards have finished and committed, if there is one.
     pub(crate) fn tick(&mut self, now_us: u64, up: BTreeSet<NodeId>, finished: Option<u64>, out: &mut ControlOutbox) {

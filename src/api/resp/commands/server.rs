@@ -9,11 +9,12 @@ use bytes::Bytes;
 
 use super::prelude::*;
 use crate::api::resp::access;
-use crate::api::resp::client_state::{Client, Session};
+use crate::api::resp::client_state::{Client, Finish, Session};
 use crate::api::resp::context::{Table, find_in};
 use crate::api::resp::protocol::frame::Version;
 use crate::api::resp::protocol::glob::Matcher;
 use crate::data::acl::DEFAULT_USER;
+use crate::data::notification::Notified;
 
 /// The Redis version reported to clients, which use it to detect features.
 pub const REDIS_VERSION: &str = crate::api::resp::options::REDIS_VERSION;
@@ -44,6 +45,7 @@ const FREE: Flags = NOSCRIPT | LOADING | STALE | FAST | NO_AUTH;
 const DESCRIBED_MAX: usize = 1_000;
 /// Maximum size of a client name, library name or library version, which stay in memory as long as the connection.
 const CLIENT_TEXT_BYTES_MAX: usize = 4 << 10;
+const NOTIFIED: &str = "notify-keyspace-events";
 
 fn now(frame: Frame) -> Result<Plan, Refusal> {
     Ok(Plan::Now(frame))
@@ -329,6 +331,21 @@ fn keys_of(table: Table, line: &[Bytes]) -> Result<Plan, Refusal> {
     now(Frame::Array(Frame::bulks(keys)))
 }
 
+fn set_notified(call: &Call<'_>) -> Result<Plan, Refusal> {
+    let failed = |cause: &str| format!("ERR CONFIG SET failed (possibly related to argument '{NOTIFIED}') - {cause}");
+    subcommand_arity(call, 4..)?;
+    let [_, _, _, letters] = call.arguments else {
+        return Err(failed("it applies to the whole cluster, and must be set on its own").into());
+    };
+    let notified = Notified::parse(letters).map_err(failed)?;
+    let node = call.server.node().ok_or_else(|| failed("this server belongs to no cluster"))?;
+    access::defer(call, async move {
+        let result = node.set_notified(notified).await.map_err(|cause| ErrorReply::from(failed(&cause.to_string())));
+        let finish: Finish = Box::new(move |_: &mut Session| result.map(|()| Frame::OK));
+        finish
+    })
+}
+
 fn config(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     match word(&call.arguments[1]).as_str() {
         "GET" => {
@@ -343,7 +360,7 @@ fn config(call: &mut Call<'_>) -> Result<Plan, Refusal> {
                 ("maxclients", options.max_connections.to_string()),
                 ("maxmemory", "0".to_string()),
                 ("maxmemory-policy", "noeviction".to_string()),
-                ("notify-keyspace-events", String::new()),
+                (NOTIFIED, call.server.node().map(|node| node.view().notified().to_string()).unwrap_or_default()),
                 ("port", call.server.port.to_string()),
                 ("proto-max-bulk-len", options.value_size_max.to_string()),
                 ("save", String::new()),
@@ -363,10 +380,12 @@ fn config(call: &mut Call<'_>) -> Result<Plan, Refusal> {
             let matching = settings.into_iter().filter(|(name, _)| wanted.contains(name));
             now(Frame::map(matching.map(|(name, value)| (name, Frame::text(value))).collect()))
         }
+        "SET" if call.arguments[2..].iter().step_by(2).any(|name| is(name, NOTIFIED)) => set_notified(call),
         "SET" if super::observability::is_settable(&call.arguments[2..]) => super::observability::set(call),
         "SET" | "REWRITE" => {
             Err("ERR CONFIG SET is not supported: settings are in the node's configuration file; change it \
-                                  and restart the node (except slowlog-log-slower-than, slowlog-max-len and log-filter)"
+                                  and restart the node (except slowlog-log-slower-than, slowlog-max-len, log-filter \
+                                  and notify-keyspace-events)"
                 .into())
         }
         "RESETSTAT" => {
@@ -375,6 +394,7 @@ fn config(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         "HELP" => now(Frame::Array(vec![
             Frame::Simple("CONFIG GET <pattern>"),
             Frame::Simple("CONFIG SET slowlog-log-slower-than|slowlog-max-len|log-filter <value>"),
+            Frame::Simple("CONFIG SET notify-keyspace-events <letters>"),
         ])),
         _ => Err(unknown_subcommand(call)),
     }

@@ -24,6 +24,7 @@ use crate::data::hyperloglog::{Sketch, SketchOp};
 use crate::data::id::{Dot, Incarnation, Namespace, NodeId, OpId, Partition, StoreId};
 use crate::data::list::{End, ListOp};
 use crate::data::mutation::Delta;
+use crate::data::notification::Notified;
 use crate::data::op::{Condition, Key, Op, Reply, Request, RequestError, Response, ScanRequest};
 use crate::data::path::{self, Component};
 use crate::data::row::{Generation, Row, Sibling};
@@ -489,6 +490,12 @@ fn change_feed() -> String {
         + &pin("Changes", [changes])
 }
 
+fn notifications() -> String {
+    let notified = Notified::parse(b"Egx").unwrap();
+    let record = Record { origin: 1, epoch: 10, settled: 9, version: 9, notified, ..Record::first(layout(1, &["a"])) };
+    pin("AdminRequest", [AdminRequest::Run(Command::SetNotified(notified))]) + &pin("Record", [record])
+}
+
 fn encrypted_backup() -> String {
     let step = BackupStep::BeginEncrypted { member: "n".into(), origin: 1, epoch: 2, key_id: "k".into() };
     pin("AdminRequest", [AdminRequest::Backup(BackupRequest::Step { id: "i".into(), step })])
@@ -497,6 +504,7 @@ fn encrypted_backup() -> String {
 #[test]
 fn the_samples_of_version_9_keep_their_encodings() {
     let groups = [
+        notifications(),
         encrypted_backup(),
         command_steps(),
         flushes(),
