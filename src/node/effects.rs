@@ -6,6 +6,7 @@ use super::event::OwnPage;
 use super::handover::Progress;
 use super::io::{RequestTicket, Traffic};
 use crate::data::id::{NodeId, Partition};
+use crate::data::notification::Notice;
 use crate::data::op::{Reply, RequestError, Response, ScanPage};
 use crate::data::terms::Proof;
 use crate::wire::control::{HandoverBody, HandoverMessage};
@@ -54,6 +55,8 @@ pub(crate) struct Effects {
     pub fsync: Fsync,
     pub sends: Vec<Outgoing>,
     pub replies: Vec<ClientReply>,
+    /// The keyspace events to publish.
+    pub notices: Vec<Notice>,
     pub pages: Vec<(RequestTicket, Result<ScanPage, RequestError>)>,
     /// The driver passes each of these back in a later batch, as `Event::OwnPage`.
     pub own_pages: Vec<OwnPage>,

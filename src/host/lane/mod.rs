@@ -41,7 +41,7 @@ use crate::host::call::Part;
 use crate::host::clock;
 use crate::host::control::ControlPort;
 use crate::host::fast_hash::FastMap;
-use crate::host::handle::Handle;
+use crate::host::handle::{Handle, WeakHandle};
 use crate::host::inbox::{Arrival, Inbox, LaneSender, PeerMessages, queue};
 use crate::host::reply::ScanReplyTo;
 use crate::host::request_metrics::InFlight;
@@ -152,6 +152,8 @@ pub struct Lane {
     control: Option<Arc<ControlPort>>,
     /// `None` if the lane runs outside a [`Host`](super::Host).
     observer: Option<Observer>,
+    /// The node that publishes the keyspace events.
+    publisher: Option<WeakHandle>,
     inputs: Inbox,
     timer: Timer,
     admission: Admission,
@@ -188,6 +190,7 @@ impl Lane {
             log: LogRecords::default(),
             control: None,
             observer: None,
+            publisher: None,
             inputs,
             timer: Timer::new(),
             admission: Admission::new(sender.requests.clone()),
@@ -222,8 +225,9 @@ impl Lane {
         Self { observer: Some(Observer::new(telemetry)), ..self }
     }
 
-    /// Connects the lane to its node's blocked clients, interpreter, flush barrier and health board.
+    /// Connects the lane to its node's blocked clients, subscribers, interpreter, flush barrier and health board.
     pub(super) fn attach(&mut self, node: &Handle) {
+        self.publisher = Some(node.downgrade());
         self.additions.wakeups = node.wakeups().clone();
         self.core.shard.set_interpreter(node.interpreters()[self.number].clone());
         self.core.shard.share_flush_barrier(node.as_member().flush_barrier().clone());

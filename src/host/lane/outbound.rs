@@ -11,6 +11,7 @@ use crate::data::op::{RequestError, Response};
 use crate::data::row::{Register, Row};
 use crate::host::admission::LARGE_BYTES;
 use crate::host::clock;
+use crate::host::handle::WeakHandle;
 use crate::host::peers::SendError;
 use crate::host::reply::{ANSWER_BYTES_MAX, reply_bytes};
 use crate::net::link::Route;
@@ -48,7 +49,7 @@ struct Frame {
 impl Lane {
     pub(super) fn flush(
         &mut self,
-        Effects { mut sends, mut replies, pages, own_pages, greets, progress, .. }: Effects,
+        Effects { mut sends, mut replies, pages, own_pages, greets, progress, notices, .. }: Effects,
     ) {
         self.own_pages.extend(own_pages);
         if let Some(observer) = &self.observer {
@@ -61,6 +62,11 @@ impl Lane {
         }
         if let Some((observer, answered)) = self.observer.as_mut().zip(answered) {
             observer.finish_peers(&answered);
+        }
+        if !notices.is_empty()
+            && let Some(node) = self.publisher.as_ref().and_then(WeakHandle::upgrade)
+        {
+            node.publish_notices(notices);
         }
         let now_us = if replies.is_empty() { 0 } else { clock::mono_us() };
         // A client's next command must not find its key remembered as empty.

@@ -96,6 +96,7 @@ impl InFlightRequest {
             undecided: None,
             first_reply: None,
             popped: Vec::new(),
+            notices: Vec::new(),
             lower_level: LowerLevel::None,
             stage: Stage::Starting,
             request,

@@ -54,7 +54,7 @@ use crate::data::clock::{AsOf, Now};
 use crate::data::consistency::Ack;
 use crate::data::id::{Dot, NodeId, Partition};
 use crate::data::mutation::Delta;
-use crate::data::op::{Key, Reply, RequestError, Response};
+use crate::data::op::{Key, Outcome, Reply, RequestError, Response};
 use crate::node::anti_entropy::AntiEntropy;
 use crate::node::effects::Effects;
 use crate::node::freshness::Freshness;
@@ -146,6 +146,7 @@ pub enum Origin {
         ticket: Ticket,
     },
     /// A key scan on this shard, which needs the data type of the key at index `place` of its current page of keys.
+    /// The shard confirms an expiry in the same way.
     Scan {
         ticket: Ticket,
         place: usize,
@@ -371,6 +372,10 @@ impl Coordinator {
         running.receipt.took_us = cx.now.mono_us.saturating_sub(running.started_us);
         running.receipt.missing = missing(cx.view, running.partition, &running.receipt.acks);
         let result = result.map_err(|error| in_doubt(cx.view, &running, error));
+        if !running.notices.is_empty() && result.as_ref().err().is_none_or(|error| error.outcome() == Outcome::Unknown)
+        {
+            cx.out.notices.append(&mut running.notices);
+        }
         if running.unit.part != Part::None {
             return self.finish_part(cx, running.unit.part, Response { result, receipt: running.receipt });
         }

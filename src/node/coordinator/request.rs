@@ -22,6 +22,7 @@ use crate::data::clock::Hlc;
 use crate::data::consistency::{Ack, Level, Receipt};
 use crate::data::id::{Dot, NodeId, OpId, Partition};
 use crate::data::mutation::Delta;
+use crate::data::notification::Notice;
 use crate::data::object::Object;
 use crate::data::op::{Reply, Request, RequestError};
 use crate::data::operation::Operation;
@@ -92,6 +93,8 @@ pub struct InFlightRequest {
     pub(super) first_reply: Option<FirstReply>,
     /// The elements that a pop has taken, if its reply is stored.
     pub(super) popped: Vec<Removed>,
+    /// The keyspace events of the planned write, which are published when it ends.
+    pub(super) notices: Vec<Notice>,
     pub(super) lower_level: LowerLevel,
     pub stage: Stage,
 }

@@ -13,6 +13,7 @@ use crate::data::consistency::{Consistency, Receipt};
 use crate::data::id::{Incarnation, OpId, Partition};
 use crate::data::lifetime::is_sealed;
 use crate::data::mutation::{Delta, Effect, Mutation};
+use crate::data::notification::Notice;
 use crate::data::object::Object;
 use crate::data::op::{DeadlineCondition, Key, Op, Reply, Request, RequestError, Response};
 use crate::data::path::{Component, Path, key_prefix, lookup_key};
@@ -41,7 +42,7 @@ const LISTED_ENTRIES_MAX: usize = 4_096;
 /// A message has room for a reply of this size even beside the largest write.
 const SMALL_REPLY_BYTES: usize = 1_024;
 
-/// The view in which this node is the only member. It is built on first use.
+/// The view in which this node is the only member. It is built on its first use in each epoch.
 #[derive(Default)]
 pub(super) struct SoloView(OnceLock<Arc<View>>);
 
@@ -51,7 +52,7 @@ impl SoloView {
             let members =
                 cx.view.member(cx.options.me).map(|me| Member { weight: 1, ..me.clone() }).into_iter().collect();
             let mut record = Record::first(Layout { replicas: 1, members, ..*cx.view.layout });
-            (record.version, record.epoch) = (cx.view.version(), 1);
+            (record.version, record.epoch, record.notified) = (cx.view.version(), 1, cx.view.notified());
             Arc::new(View::of_record(&record).all_up())
         };
         self.0.get_or_init(build).clone()
@@ -66,6 +67,7 @@ pub(super) struct Draft {
     /// The fork's counters, which are discarded.
     stats: Stats,
     pub deltas: Vec<Delta>,
+    pub notices: Vec<Notice>,
     /// The approximate size of `deltas`.
     pub bytes: usize,
     position: u64,
@@ -92,6 +94,7 @@ impl Draft {
             writes: cx.overlay.copy_within(Space::Rows, &partition.0.to_be_bytes()),
             stats: Stats::default(),
             deltas: Vec::new(),
+            notices: Vec::new(),
             bytes: 0,
             position,
             time_ms,
@@ -308,6 +311,7 @@ impl Draft {
                 None,
             )
         })?;
+        self.notices.append(&mut out.notices);
         let unfinished = || Err(RequestError::Protocol("a serial command waited for another node".into()));
         Ok(out.replies.pop().map_or_else(unfinished, |reply| reply.response.result))
     }

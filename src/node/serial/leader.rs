@@ -24,6 +24,7 @@ use crate::data::consistency::Ack;
 use crate::data::context::{Context, Interval};
 use crate::data::id::{Incarnation, NodeId, Partition, mix64};
 use crate::data::mutation::Delta;
+use crate::data::notification::Notice;
 use crate::data::op::{Key, RequestError};
 use crate::node::coordinator::plan::needs_pre_read;
 use crate::node::health::PATIENCE_MIN_US;
@@ -68,6 +69,8 @@ pub(super) enum Stage {
 #[derive(Default)]
 pub(super) struct Flight {
     pub commands: Vec<(Command, Answer)>,
+    /// The keyspace events of their writes.
+    notices: Vec<Notice>,
     /// The replica's causal context when the commands ran.
     seen: Context,
     /// The latest round in which their writes were proposed.
@@ -415,7 +418,7 @@ impl Leader {
             && self.queue.front().is_some_and(|command| may_run(self, cx, command))
             && let Some(command) = self.queue.pop_front()
         {
-            let earlier = draft.deltas.len();
+            let (earlier, earlier_notices) = (draft.deltas.len(), draft.notices.len());
             let answer = match &command.task {
                 Task::Single(call) => {
                     let attempt = command.attempt(cx, self.is_confirmed(cx, &command));
@@ -436,6 +439,7 @@ impl Leader {
             // A vote that fits in no message could be neither chosen nor replaced.
             if earlier > 0 && draft.bytes > cx.proposal_bytes_max() {
                 draft.deltas.truncate(earlier);
+                draft.notices.truncate(earlier_notices);
                 self.queue.push_front(command);
                 break;
             }
@@ -452,6 +456,7 @@ impl Leader {
         draft: &mut Draft,
     ) -> Result<Stage, StoreError> {
         self.flight.seen = cx.seen(self.partition)?.clone();
+        self.flight.notices = std::mem::take(&mut draft.notices);
         let confirms_state = self.flight.commands.iter().any(|(command, answer)| command.confirms_state(cx, answer));
         if draft.must_be_chosen() || confirms_state || self.must_propose {
             for (command, answer) in &mut self.flight.commands {
@@ -556,6 +561,7 @@ impl Leader {
     }
 
     fn answer_flight(&mut self, cx: &mut SerialContext) {
+        cx.out.notices.append(&mut self.flight.notices);
         for entry in std::mem::take(&mut self.flight).commands {
             let (unmet, (command, mut answer)) = (unmet_level(cx, &entry, &self.acks), entry);
             if let Some(needed) = unmet {

@@ -359,6 +359,7 @@ impl Serial {
 
     /// Ends all leaderships, because the voters may have changed. `before` is the previous view.
     pub fn change_epoch(&mut self, cx: &mut SerialContext, before: &View) -> Result<(), StoreError> {
+        self.solo = SoloView::default();
         let mut homeless = Vec::new();
         for (partition, Register { voter, leader, reads, .. }) in &mut self.registers {
             homeless.extend(reads.take_commands());

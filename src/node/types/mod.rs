@@ -9,6 +9,7 @@
 
 mod counter;
 pub(crate) mod emptying;
+pub(crate) mod events;
 pub(crate) mod facts;
 mod flag;
 mod flush;

@@ -31,6 +31,7 @@ use crate::node::replica::DotAllocator;
 use crate::node::replica::garbage::Omit;
 use crate::node::replica::misplaced::EntryHeld;
 use crate::node::types::check_sizes;
+use crate::node::types::events::notices;
 use crate::node::types::facts::{Facts, Found};
 use crate::node::types::generation::basis;
 use crate::node::types::generation_pool::GenerationPool;
@@ -92,6 +93,16 @@ impl Coordinator {
         }
         if running.confirmed.is_some() {
             decision = unshared::revise(cx, &running, decision, (&mut object, &mut surplus.effects))?;
+        }
+        if cx.view.notified().is_on() {
+            let (notified, key, operation) = (cx.view.notified(), &running.request.key, running.operation());
+            running.notices = match &decision {
+                WriteDecision::Replicate(delta, reply) => notices(notified, key, operation, reply, Some(delta)),
+                WriteDecision::Unchanged(reply) | WriteDecision::Confirm(reply) => {
+                    notices(notified, key, operation, reply, None)
+                }
+                WriteDecision::Refuse(_) | WriteDecision::WrongType(_) | WriteDecision::Restart(_) => Vec::new(),
+            };
         }
         match decision {
             WriteDecision::Refuse(error) => self.finish(cx, running, Err(error)),

@@ -12,6 +12,7 @@ use super::replicate::{encode_for_batch, send_to_owner};
 use crate::data::consistency::{Ack, Receipt};
 use crate::data::id::{Incarnation, NodeId, Partition};
 use crate::data::mutation::Delta;
+use crate::data::notification::{Notice, Notified};
 use crate::data::object::Object;
 use crate::data::op::{Key, Reply, Request, RequestError, Response};
 use crate::data::provenance::Provenance;
@@ -26,6 +27,7 @@ use crate::node::health::Health;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::RequestTicket;
 use crate::node::shortcuts::Shortcut;
+use crate::node::types::events::notices;
 use crate::node::types::facts::Facts;
 use crate::node::types::generation::basis;
 use crate::node::types::mutations::Mutations;
@@ -71,6 +73,11 @@ impl LightWrite {
         nodes.map(|node| (node, ack(cx, node, None, false))).collect()
     }
 
+    fn notices(&self, notified: Notified) -> Vec<Notice> {
+        let Request { key, op, .. } = &self.request;
+        notices(notified, key, Decoded::default().operation(op), &STORED, Some(&*self.delta))
+    }
+
     /// Answers the write and returns true if it has met its quorum.
     fn try_answer(&self, cx: &mut RequestContext) -> bool {
         let (quorum, acks) = (self.quorum(), self.acks(cx));
@@ -83,6 +90,9 @@ impl LightWrite {
         quorum.summarize(&acks, &mut receipt);
         receipt.missing = missing(cx.view, self.partition, &receipt.acks);
         push_answer(cx.out, self.origin, self.partition, Response { result: Ok(STORED), receipt });
+        if cx.view.notified().is_on() {
+            cx.out.notices.extend(self.notices(cx.view.notified()));
+        }
         true
     }
 }
@@ -258,11 +268,12 @@ impl Coordinator {
         let awaited = write.owners.iter().filter(|(node, _)| !acks.contains(*node));
         replicating.pending.extend(awaited.map(|(node, _)| (*node, None)));
         replicating.acks = acks;
+        let notices = write.notices(cx.view.notified());
         let LightWrite { origin, partition, started_us, request, .. } = write;
         let needs = Decoded::default().operation(&request.op).needs();
         let mut running = InFlightRequest::new(cx, (origin, partition, started_us), request, Default::default(), needs);
         (running.abandoned_us, running.lease, running.cancelled) = (write.abandoned_us, write.lease, write.cancelled);
-        (running.epoch, running.receipt.layout) = (write.epoch, write.layout);
+        (running.epoch, running.receipt.layout, running.notices) = (write.epoch, write.layout, notices);
         (running.receipt.needed, running.unit.has_started) = (replicating.quorum.needed(), true);
         for incarnation in write.stored.iter().filter_map(|(_, incarnation)| *incarnation) {
             running.counter_reset.counts.hear(Counted::nothing(incarnation));
