@@ -48,7 +48,7 @@ test-apps: setup-clients-js setup-apps setup-apps-php setup-apps-go $(CLIENTS_BU
 	$(CLIENTS_VENV)/bin/python -B -m pytest -p no:cacheprovider tests/clients --tidewater=$(CLIENTS_TIDEWATER) \
 		--go-redis-app=$(CLIENTS_GO)/go-redis-app $(ARGS)
 
-test-job-faults: setup-apps $(CLIENTS_BUILD) ## count the jobs that Celery and Sidekiq lose or repeat during a kill and a partition (about 10 minutes)
+test-job-faults: setup-clients-js setup-apps $(CLIENTS_BUILD) ## count the jobs that Celery, Sidekiq and BullMQ lose or repeat during a kill and a partition (about 25 minutes)
 	$(CLIENTS_VENV)/bin/python -Bu tests/clients/job_faults.py $(CLIENTS_TIDEWATER) --out $(TARGET_DIR)/job-faults $(ARGS)
 
 test-differential: $(CLIENTS_BUILD) ## send random commands to Tidewater and redis-server, and compare the replies
@@ -59,6 +59,6 @@ test-differential: $(CLIENTS_BUILD) ## send random commands to Tidewater and red
 bench-busy-key: bench-build ## rate of each kind of write by 100 clients to one key, with 30 ms round trips (2 minutes)
 	python3 -Bu tests/clients/busy_key.py $(TARGET_DIR)/$(PROFILE)/tidewater $(ARGS)
 
-bench-jobs: bench-build setup-apps ## jobs per second of the same Celery workers on Tidewater and on Redis (4 minutes)
+bench-jobs: bench-build setup-clients-js setup-apps ## rate and server CPU of Celery and BullMQ jobs on Tidewater and on Redis (about 10 minutes)
 	@missing=""; command -v redis-server >/dev/null || missing=" redis-server"; $(call install,$$missing)
 	$(CLIENTS_VENV)/bin/python -Bu tests/clients/job_rate.py $(TARGET_DIR)/$(PROFILE)/tidewater $(ARGS)

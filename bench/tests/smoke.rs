@@ -341,7 +341,7 @@ fn command_comparison_measures_all_three_systems() {
     let ended = finish("compare-commands --json --rounds 1 --keys 300 --requests 3000");
     assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
     let rows: Vec<serde_json::Value> = serde_json::from_slice(&ended.stdout).expect("JSON");
-    assert_eq!(rows.len(), 19);
+    assert_eq!(rows.len(), 22);
     for row in rows {
         for field in ["tidewater_us", "redis_us", "kvrocks_us", "ratio", "ratio_to_kvrocks"] {
             assert!(row[field].as_f64().is_some_and(|figure| figure > 0.0), "{row}");

@@ -1,4 +1,4 @@
-"""Runs Celery and Sidekiq while one owner of their queue is killed and another is cut off, and accounts for every job.
+"""Runs job libraries while one owner of their queue is killed and another is cut off, and accounts for every job.
 
 `make test-job-faults` runs this program, and docs/job-queues.md describes the method.
 """
@@ -22,15 +22,16 @@ from pathlib import Path
 import redis
 import servers
 from job_audit import Audit, Traffic, audit
-from queues import Application, wait_until
+from queues import BULLMQ_QUEUES, Application, wait_until
 from relay import job_numbers, relay
 
 QUEUES = {"celery": "celery", "sidekiq": "queue:default"}
+QUEUES |= {library: f"{prefix}wait" for library, prefix in BULLMQ_QUEUES.items()}
 MODES = ["default", "serial"]
 NODES = 5
 CUT_SECONDS = 10
 # These limit the workers to 150 jobs a second, so that a fast machine cannot finish the jobs between two faults.
-JOB_SECONDS = {"celery": 0.04, "sidekiq": 0.2}
+JOB_SECONDS = {"celery": 0.04, "sidekiq": 0.2, "bullmq": 0.02, "bullmq-tagged": 0.02}
 # The producer stays up to this many jobs ahead, so that the faults hit pushes, pops and waiting jobs.
 BACKLOG = 1500
 # The queue must stay empty for this long at the end, because a node may still have a popped job to put back.
@@ -54,7 +55,7 @@ class Run:
         self.client = stack.enter_context(redis.from_url(servers.url(ports[other])))
         self.enqueue = app.producer(self.relays[other])
         self.workers: dict[str, subprocess.Popen[str]] = {}
-        self.began = time.monotonic()
+        self.began = self.busy_at = time.monotonic()
 
     def produce(self) -> None:
         while len(self.acknowledged) < self.jobs and not self.stopping.is_set():
@@ -113,6 +114,10 @@ class Run:
         last = max(pop.ended for pop in self.traffic.pops if pop.job is not None)
         return time.monotonic() - last > QUIET_SECONDS and not self.read("LRANGE", self.queue, "0", "0")
 
+    def stored(self) -> list[bytes]:
+        # Celery keeps reserved jobs in `unacked`, and queues them again after its visibility timeout of an hour.
+        return self.read("LRANGE", self.queue, "0", "-1") + self.read("HVALS", "unacked")
+
     def execute(self) -> Audit:
         with ThreadPoolExecutor(1) as pool:
             producer = pool.submit(self.produce)
@@ -127,16 +132,32 @@ class Run:
                 producer.result()
         self.wait(self.is_drained, "the queue is empty")
         self.app.close()
-        # Celery keeps reserved jobs in `unacked`, and queues them again after its visibility timeout of an hour.
-        stored = self.read("LRANGE", self.queue, "0", "-1") + self.read("HVALS", "unacked")
         runs = Counter({int(name.removeprefix("job-")): count for name, count in self.app.runs().items()})
-        return audit(self.acknowledged, runs, job_numbers(b" ".join(stored)), self.traffic)
+        return audit(self.acknowledged, runs, job_numbers(b" ".join(self.stored())), self.traffic)
 
     def save_evidence(self) -> None:
         evidence = {"began": self.began, "acknowledged": sorted(self.acknowledged), **dataclasses.asdict(self.traffic)}
         (self.app.folder / "traffic.json").write_text(json.dumps(evidence))
         for log in self.cluster.logs():
             shutil.copy(log, self.app.folder / f"{log.parent.name}-{log.name}")
+
+
+class BullMQRun(Run):
+    """BullMQ keeps a job in the store until it has run, so no pop or worker excuses a missing one."""
+
+    def key(self, name: str) -> str:
+        return BULLMQ_QUEUES[self.app.name] + name
+
+    def is_drained(self) -> bool:
+        """The workers take up to 90 s to move an abandoned job from `active` back to `wait`."""
+        if any(self.read("LRANGE", self.key(name), "0", "0") for name in ("wait", "active")):
+            self.busy_at = time.monotonic()
+        return time.monotonic() - self.busy_at > QUIET_SECONDS
+
+    def stored(self) -> list[bytes]:
+        """BullMQ reports a job as failed if it was abandoned twice."""
+        failed = self.read("ZRANGE", self.key("failed"), "0", "-1")
+        return [self.read("HMGET", self.key(job.decode()), "name")[0] or b"" for job in failed]
 
 
 def print_audit(run: Run, result: Audit) -> None:
@@ -162,8 +183,9 @@ def check(program: Path, library: str, mode: str, jobs: int, folder: Path) -> li
     with contextlib.ExitStack() as stack:
         cluster = stack.enter_context(servers.tidewater_cluster(program, NODES, "--allow-faults"))
         if mode == "serial":
-            cluster.cli("policy", "add", "--serial", "--prefix", QUEUES[library])
-        run = Run(cluster, Application(library, folder, JOB_SECONDS[library]), jobs, stack)
+            cluster.cli("policy", "add", "--serial", "--prefix", BULLMQ_QUEUES.get(library, QUEUES[library]))
+        run_type = BullMQRun if library in BULLMQ_QUEUES else Run
+        run = run_type(cluster, Application(library, folder, JOB_SECONDS[library]), jobs, stack)
         stack.callback(run.save_evidence)
         result = run.execute()
     print_audit(run, result)
@@ -184,8 +206,13 @@ def main() -> int:
     options = parser.parse_args()
     if options.jobs < 2 * BACKLOG:
         parser.error(f"--jobs must be at least {2 * BACKLOG}")
+    if (options.library, options.mode) == ("bullmq", "serial"):
+        parser.error("a serial queue needs a hash tag: use --library bullmq-tagged")
     failures = []
     for library, mode in itertools.product(QUEUES, MODES):
+        # A serial script must stay in one slot.
+        if (library, mode) == ("bullmq", "serial"):
+            continue
         if options.library in (None, library) and options.mode in (None, mode):
             folder = options.out.resolve() / f"{time.strftime('%Y%m%d-%H%M%S')}-{library}-{mode}"
             folder.mkdir(parents=True)

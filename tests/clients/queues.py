@@ -1,4 +1,4 @@
-"""Runs the job queue applications in `apps` as processes.
+"""Runs the job queue applications in `apps` and `js` as processes.
 
 Each application connects to `REDIS_URL`. A job takes `JOB_SECONDS`, and appends its name and that URL to `JOB_LOG`.
 The job `flaky` then fails once, and the job `delayed` is scheduled a second ahead. The subcommand `produce` enqueues a
@@ -27,7 +27,7 @@ WAIT_SECONDS = 120
 @dataclass(frozen=True)
 class Library:
     client: list[str]
-    # `{number}` stands for the number of the worker.
+    # `{number}` stands for the number of the worker, and `{url}` for its server.
     worker: list[str]
 
 
@@ -35,6 +35,13 @@ def python_library(name: str, worker: str) -> Library:
     return Library([sys.executable, "-m", f"{name}_app"], [sys.executable, "-m", *worker.split()])
 
 
+def bullmq(*options: str) -> Library:
+    client = ["node", str(APPS.parent / "js" / "bullmq_app.js"), *options]
+    return Library(client, [*client, "work"])
+
+
+# The start of the keys of BullMQ's queue, with the default prefix and with a hash tag.
+BULLMQ_QUEUES = {"bullmq": "bull:jobs:", "bullmq-tagged": "{bull}:jobs:"}
 SIDEKIQ, LARAVEL = str(APPS / "sidekiq_app.rb"), str(APPS / "laravel_app.php")
 # Celery and dramatiq would start one process for each core.
 LIBRARIES = {
@@ -42,6 +49,10 @@ LIBRARIES = {
     "dramatiq": python_library("dramatiq", "dramatiq dramatiq_app --processes 1"),
     "huey": python_library("huey", "huey.bin.huey_consumer huey_app.huey"),
     "arq": python_library("arq", "arq arq_app.Worker"),
+    "rq": python_library("rq", "rq.cli worker --url {url} --with-scheduler"),
+    "docket": python_library("docket", "docket worker --url {url} --tasks docket_app:TASKS"),
+    "bullmq": bullmq(),
+    "bullmq-tagged": bullmq("--prefix", "{bull}"),
     "sidekiq": Library(["ruby", SIDEKIQ], ["sidekiq", "--require", SIDEKIQ]),
     "laravel": Library(["php", LARAVEL], ["php", LARAVEL, "work"]),
 }
@@ -107,7 +118,8 @@ class Application:
         return process
 
     def worker(self, port: int) -> subprocess.Popen[str]:
-        command = [word.replace("{number}", str(len(self.processes))) for word in self.library.worker]
+        number, url = str(len(self.processes)), servers.url(port)
+        command = [word.replace("{number}", number).replace("{url}", url) for word in self.library.worker]
         return self.start(command, port, is_client=False)
 
     def producer(self, port: int) -> Callable[[str], bool]:

@@ -13,11 +13,16 @@ from dramatiq.brokers.redis import RedisBroker
 from queues import Application, stop, wait_until
 from servers import url
 
+BULLMQ_REPORT = {"flow": 14, "priority": 81, "after_delete": ["a", "c"], "waiting": 0}
 REPORTS = {
     "celery": {"chain": 81, "chord": 285, "workers": 2},
     "dramatiq": {"chain": 81, "mutex": [True, False]},
     "huey": {"chain": [9, 81], "waiting": 0},
     "arq": {"unique": [81]},
+    "rq": {"chain": [9, 81], "results": 1, "workers": 2},
+    "docket": {"result": 81, "after_delete": ["a", "c"], "workers": 2},
+    "bullmq": BULLMQ_REPORT,
+    "bullmq-tagged": BULLMQ_REPORT,
     "sidekiq": {"workers": 2, "waiting": 0, "after_delete": ["c", "a"]},
     "laravel": {"bulk": 3, "cleared": 3, "waiting": 0},
 }

@@ -9,7 +9,7 @@ const LARGE_VALUE_BYTES: usize = 10 << 10;
 const PIPELINE: u64 = 16;
 /// The number of keys of an `MGET` or `MSET`, and of entries in the reply to `HGETALL` or `ZRANGE`.
 const FEW: u64 = 10;
-/// The number of entries in a list or sorted set that is read, and the most in a collection that is written.
+/// The number of entries in a list, sorted set or stream that is read, and the most in a collection that is written.
 const MANY: u64 = 100;
 const LIMITER: &str = "local n = redis.call('INCR', KEYS[1]) \
     if n == 1 then redis.call('EXPIRE', KEYS[1], ARGV[1]) end return n";
@@ -41,6 +41,9 @@ pub(super) enum Verb {
     Limiter,
     GetLarge,
     SetLarge,
+    StreamAdd,
+    StreamRange,
+    GroupRead,
 }
 
 impl Verb {
@@ -64,17 +67,25 @@ impl Verb {
             Self::Limiter => "limiter script",
             Self::GetLarge => "GET of 10 KiB",
             Self::SetLarge => "SET of 10 KiB",
+            Self::StreamAdd => "XADD",
+            Self::StreamRange => "XRANGE of 100",
+            Self::GroupRead => "XREADGROUP",
         }
     }
 
     pub(super) fn is_read(self) -> bool {
-        use Verb::{Get, GetLarge, GetMany, HashAll, ListRange, SortedRange};
-        matches!(self, Get | ListRange | SortedRange | HashAll | GetMany | GetLarge)
+        use Verb::{Get, GetLarge, GetMany, HashAll, ListRange, SortedRange, StreamRange};
+        matches!(self, Get | ListRange | SortedRange | HashAll | GetMany | GetLarge | StreamRange)
     }
 
     /// Returns true if every run has keys of its own, so that all runs add or remove the same share of entries.
     pub(super) fn has_keys_per_run(self) -> bool {
-        matches!(self, Self::HashSet | Self::SetAdd | Self::SortedAdd | Self::Push | Self::Pop)
+        matches!(self, Self::HashSet | Self::SetAdd | Self::SortedAdd | Self::Push | Self::StreamAdd) || self.consumes()
+    }
+
+    /// Returns true if each call needs an entry of its own.
+    pub(super) fn consumes(self) -> bool {
+        matches!(self, Self::Pop | Self::GroupRead)
     }
 
     /// The number of the working set's entries that one key, or one group of keys, stands for.
@@ -110,7 +121,7 @@ impl Case {
         let cached = |depth| move |verb| Self { verb, depth, entries, working_set: "cached" };
         let mut cases = [Get, Set, Increment, HashSet, SetAdd, SortedAdd, Push, Pop].map(cached(1)).to_vec();
         cases.extend([ListRange, SortedRange, HashAll, GetMany, SetMany, Transaction, Limiter].map(cached(1)));
-        cases.extend([GetLarge, SetLarge].map(cached(1)));
+        cases.extend([StreamAdd, StreamRange, GroupRead, GetLarge, SetLarge].map(cached(1)));
         cases.extend([Get, Set].map(cached(PIPELINE)));
         let Some(only) = only else { return cases };
         cases.extend([cached(1)(SetWithTtl), cached(PIPELINE)(Increment)]);
@@ -130,7 +141,7 @@ impl Case {
     /// The number of calls in a run. Cheap calls come more often, to keep the CPU time well above the kernel's resolution.
     pub(super) fn requests(self, base: u64) -> u64 {
         match self.verb {
-            Verb::ListRange | Verb::SetMany | Verb::SetLarge => base / 4,
+            Verb::ListRange | Verb::StreamRange | Verb::SetMany | Verb::SetLarge => base / 4,
             verb => (base << (u32::from(verb == Verb::Get) + u32::from(self.depth > 1))).next_multiple_of(self.depth),
         }
     }
@@ -172,6 +183,9 @@ impl Case {
             Verb::GetMany => format!("MGET{}", repeated(FEW, |at| format!("{key}:{at}"))),
             Verb::SetMany => format!("MSET{}", repeated(FEW, |at| format!("{key}:{at} {value}"))),
             Verb::Transaction => format!("MULTI\nINCR {key}\nEXPIRE {key} 86400\nEXEC"),
+            Verb::StreamAdd => format!("XADD {key} * field {value}"),
+            Verb::StreamRange => format!("XRANGE {key} - + COUNT {MANY}"),
+            Verb::GroupRead => format!("XREADGROUP GROUP group consumer COUNT 1 STREAMS {key} >"),
             Verb::Limiter => {
                 let commands = vec![["EVAL", LIMITER, "1", &key, "86400"].map(String::from).to_vec()];
                 return Call { key, commands };
@@ -184,7 +198,7 @@ impl Case {
     pub(super) fn preload(self, run: u64, number: u64) -> Option<Call> {
         let (key, value) = (self.call(run, number).key, &NOISE[..VALUE_BYTES]);
         let text = match self.verb {
-            Verb::HashSet | Verb::SetAdd | Verb::SortedAdd | Verb::Push => return None,
+            Verb::HashSet | Verb::SetAdd | Verb::SortedAdd | Verb::Push | Verb::StreamAdd => return None,
             Verb::Get => return Self { verb: Verb::Set, ..self }.preload(run, number),
             Verb::GetMany => return Self { verb: Verb::SetMany, ..self }.preload(run, number),
             Verb::GetLarge => return Self { verb: Verb::SetLarge, ..self }.preload(run, number),
@@ -192,9 +206,18 @@ impl Case {
             Verb::ListRange => format!("RPUSH {key}{}", repeated(MANY, |_| value.to_owned())),
             Verb::SortedRange => format!("ZADD {key}{}", repeated(MANY, |at| format!("{at} element:{at:012}"))),
             Verb::HashAll => format!("HSET {key}{}", repeated(FEW, |at| format!("element:{at:012} {value}"))),
+            Verb::StreamRange => format!("XADD {key} * field {value}\n").repeat(MANY as usize),
+            Verb::GroupRead => format!("XADD {key} * field {value}"),
             _ => return Some(self.call(run, number)),
         };
-        Some(Call { key, commands: vec![words(&text)] })
+        Some(Call { key, commands: text.lines().map(words).collect() })
+    }
+
+    /// Returns the call that a run makes once for the key `number`, before it stores the entries that it consumes.
+    pub(super) fn setup(self, run: u64, number: u64) -> Option<Call> {
+        let key = (self.verb == Verb::GroupRead).then(|| self.call(run, number).key)?;
+        let commands = vec![words(&format!("XGROUP CREATE {key} group 0 MKSTREAM"))];
+        Some(Call { key, commands })
     }
 }
 
@@ -214,7 +237,7 @@ mod tests {
     #[test]
     fn only_selects_from_all_cases() {
         let names = |only| Case::select(only, 10).into_iter().map(Case::name).collect::<BTreeSet<_>>();
-        assert_eq!((names(None).len(), names(Some("")).len()), (19, 43));
+        assert_eq!((names(None).len(), names(Some("")).len()), (22, 49));
         assert!(names(Some("SET EX")).iter().eq(["SET EX, cached", "SET EX, uncached"]));
     }
 

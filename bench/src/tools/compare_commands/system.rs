@@ -8,7 +8,7 @@ use tidewater::data::id::mix64;
 use tidewater::ring::slot::slot;
 use tokio::time::{sleep, timeout};
 
-use super::cases::{Call, Case, Verb};
+use super::cases::{Call, Case};
 use crate::cluster::{Cluster, Outcome};
 use crate::each;
 use crate::target::slots::{Map, Shared};
@@ -148,7 +148,8 @@ impl System {
         self.runs += 1;
         let run = self.runs;
         let numbers = (0..requests).map(|at| mix64((run << 32) | at) % case.entries);
-        if case.verb == Verb::Pop {
+        if case.verb.consumes() {
+            self.load((0..case.key_count()).filter_map(|number| case.setup(run, number)), 1, None).await?;
             self.load(numbers.clone().filter_map(|number| case.preload(run, number)), case.preload_depth(), None)
                 .await?;
             self.servers.settle().await?;

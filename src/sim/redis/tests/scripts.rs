@@ -4,7 +4,7 @@ use super::cluster::Cluster;
 use super::{array, bulk, encode};
 
 /// The calls with which BullMQ completes one job and takes the next. `ARGV[1]` is the previous job.
-const NEXT_JOB: &str = "local r, q = redis.call, KEYS[1] local old = q .. ARGV[1] \
+const NEXT_JOB: &str = "local r = redis.call local q = KEYS[1] local old = q .. ARGV[1] \
     r('EXISTS', old) r('SCARD', old .. 'children') r('ZCARD', old .. 'failed') r('GET', old .. 'lock') \
     r('DEL', old .. 'lock') r('SREM', q .. 'stalled', ARGV[1]) r('HMGET', old, 'parent', 'deid') \
     r('LREM', q .. 'active', -1, ARGV[1]) r('XTRIM', q .. 'events', 'MAXLEN', '~', 10000) r('HINCRBY', old, 'atm', 1) \
