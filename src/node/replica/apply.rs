@@ -281,6 +281,9 @@ impl Replica {
                 if noted_ms.is_none() || self.pending_expiry_ms(Some(&row)) < noted_ms {
                     self.index_for_gc(overlay, partition, &at, &effect.path, &row)?;
                 }
+                if row.holds(dot) {
+                    self.remind(overlay, &at, &effect.path, &row);
+                }
                 if effect.put.is_some() {
                     self.note_entries(overlay, partition, prefix, &effect.path, &row)?;
                 }

@@ -12,6 +12,7 @@
 //! Meta   'o', partition, operation ID                                 the dot that the operation was applied as
 //! Meta   'c', partition                                               the last agreed GC watermark
 //! Meta   'g', partition, due time, row key                            a GC index entry (see `gc`)
+//! Meta   'e', partition, ...                                          an entry of `reminders`
 //! Meta   'z', partition, key, ...                                     an entry of `score_index` or `list_index`
 //! Meta   'p', partition                                               the marker of an installation (see `snapshot`)
 //! Meta   'q', partition, ...                                          writes to replay after it (see `own_writes`)
@@ -51,6 +52,7 @@ pub(crate) mod ordered;
 pub(crate) mod probe;
 pub mod read;
 mod regroup;
+pub(crate) mod reminders;
 mod replaced;
 pub(crate) mod resume;
 mod rules;
@@ -130,6 +132,7 @@ pub struct Replica {
     clutter: garbage::Clutter,
     pub(crate) thresholds: garbage::Thresholds,
     regrouping: regroup::Regrouping,
+    pub(super) reminders: reminders::Reminders,
     count_cache: cache::counts::CountCache,
     own_pages: sync::own_writes::OwnPages,
     pub recent: RecentOps,
@@ -195,6 +198,7 @@ impl Replica {
             clutter: Default::default(),
             thresholds: garbage::Thresholds::REAL,
             regrouping: Default::default(),
+            reminders: Default::default(),
             count_cache: Default::default(),
             own_pages: Default::default(),
             due: BTreeSet::new(),

@@ -9,6 +9,7 @@
 //! | `levels`, `serial` | pass on the requests and messages of the levels that do not just count replicas |
 //! | `undecided` | delays the messages and scans that must not miss an undecided serial write |
 //! | `flushes` | runs the requests of flushes, and those that they have held back |
+//! | `expiries` | announces the keys that expire |
 //! | `forwarding` | passes on leases, relayed messages and closed ports |
 //! | `replay` | keeps a partition out of quorums while it replays its writes after a snapshot |
 //! | `view` | reacts to peers going down, returning or losing their disk |
@@ -20,6 +21,7 @@
 
 mod changes;
 mod dispatch;
+mod expiries;
 mod feed;
 mod flushes;
 mod forwarding;
@@ -90,6 +92,7 @@ pub struct Shard {
     /// False while this node's disk is nearly full.
     pub(super) has_room: bool,
     held: undecided::HeldInputs,
+    expiries: expiries::Expiries,
     hints: Hints,
     background: Background,
     fences: Fences,
@@ -171,6 +174,7 @@ impl Shard {
             serial: Serial::load(&options, share, &view, tickets, overlay)?,
             has_room: true,
             held: Default::default(),
+            expiries: Default::default(),
             replica,
             hints,
             background: Background {
@@ -196,6 +200,7 @@ impl Shard {
             options,
         };
         shard.coordinator.note_start(now.mono_us);
+        shard.resume_expiries(now);
         let out = &mut Effects::default();
         let (background, cx) = &mut shard.split_background(now, overlay, out);
         background.handover.plan(cx)?;
@@ -357,6 +362,9 @@ impl Shard {
         }
         self.release_decided(now, overlay, out)?;
         self.continue_replay(now, overlay, out)?;
+        if self.expiries.due_us.is_some_and(|due_us| due_us <= now.mono_us) {
+            self.step_expiries(now, overlay, out)?;
+        }
         if self.coordinator.freshness.due_us() <= now.mono_us {
             self.send_probes(now, out);
         }
@@ -368,8 +376,10 @@ impl Shard {
     pub(crate) fn deadlines_due_us(&self) -> u64 {
         let requests = self.scans.values().map(PendingScan::due_us).chain(self.coordinator.poll_timeout());
         let requests = requests.chain(self.feeds.values().map(|round| round.due_us));
-        let due_us =
-            requests.chain(self.replica.recent.forwarded.due_us()).fold(self.background.flushes.due_us, u64::min);
+        let due_us = requests
+            .chain(self.replica.recent.forwarded.due_us())
+            .chain(self.expiries.due_us)
+            .fold(self.background.flushes.due_us, u64::min);
         let levels_due_us = self.serial.due_us().min(self.coordinator.freshness.due_us()).min(self.held.due_us());
         if self.fenced_out {
             u64::MAX
@@ -421,6 +431,7 @@ impl Shard {
 
     /// Ends a batch. Call it once after the batch's last input and before the commit.
     pub(super) fn end_batch(&mut self, overlay: &mut Overlay, out: &mut Effects) {
+        self.expiries.collect(out);
         self.apply_scan_lookups(out);
         self.background.flushes.collect(out);
         if self.view.version() >= PROVENANCE_VERSION {

@@ -33,10 +33,11 @@ enum Task {
     Handover,
     Operations,
     Snapshots,
+    Reminders,
 }
 
 impl Task {
-    const ALL: [Task; 12] = [
+    const ALL: [Task; 13] = [
         Task::Round,
         Task::Scrub,
         Task::Collect,
@@ -49,6 +50,7 @@ impl Task {
         Task::Handover,
         Task::Operations,
         Task::Snapshots,
+        Task::Reminders,
     ];
 
     fn work(self) -> Work {
@@ -56,7 +58,7 @@ impl Task {
             Task::Round | Task::Pulls | Task::LeftoverRows | Task::ReadRepair => Work::CatchUp,
             Task::Hints => Work::Hints,
             Task::Handover | Task::Operations | Task::Snapshots => Work::Transfer,
-            Task::Collect | Task::Sweep | Task::Trim => Work::Cleanup,
+            Task::Collect | Task::Sweep | Task::Trim | Task::Reminders => Work::Cleanup,
             Task::Scrub => Work::Scrub,
         }
     }
@@ -142,6 +144,7 @@ impl Shard {
             Task::Handover => handover.step_at_us,
             Task::Operations => repair.operation_sync.step_at_us.map(|due_us| due_us.max(repair.transfer_at_us)),
             Task::Snapshots => repair.snapshots.step_at_us,
+            Task::Reminders => self.replica.reminders.search_due_us(),
         };
         due_us.unwrap_or(u64::MAX)
     }
@@ -163,6 +166,7 @@ impl Shard {
             Task::Collect => gc.collect(cx),
             Task::Sweep => gc.step_sweep(cx, repair),
             Task::Trim => repair.trim_logs(cx),
+            Task::Reminders => cx.replica.search_expiries(cx.overlay, now),
             Task::Pulls => {
                 repair.request_sync_pages(cx)?;
                 repair.pull_next(cx)

@@ -31,6 +31,7 @@ impl Shard {
         out.epoch = self.view.epoch();
         self.replica.cluster_version = self.view.version();
         self.coordinator.view_number += 1;
+        self.switch_expiries(now, overlay);
         self.coordinator.peers.retain(|node| self.view.member(node).is_some());
         self.background.gc.change_view(&self.options);
         self.fences.observe(&self.view, self.options.me, now.mono_us);

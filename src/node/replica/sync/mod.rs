@@ -186,6 +186,7 @@ impl Replica {
             after if after == before => {}
             Some(row) => {
                 self.index_for_gc(overlay, partition, &at, path, &row)?;
+                self.remind(overlay, &at, path, &row);
                 if let Some(prefix) = row_prefix(&at) {
                     self.note_entries(overlay, partition, prefix, path, &row)?;
                     self.record_component(partition, prefix, path.component);

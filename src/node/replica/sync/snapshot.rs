@@ -191,6 +191,7 @@ impl Replica {
         // Reads that are in flight restart, because their local rows do not match the new causal context.
         state.forgotten += 1;
         gc::load(overlay, partition, state)?;
+        self.reminders.search_anew(overlay, partition);
         // The sender may still have been fetching operation IDs.
         self.open_id_gap(partition);
         self.doubt_serial_ids(partition, Some(now.mono_us));
