@@ -54,6 +54,7 @@ pub(crate) mod shared_bytes;
 pub mod sorted;
 pub(crate) mod step;
 pub(crate) mod stream;
+pub(crate) mod stream_group;
 pub mod terms;
 pub mod token;
 pub mod types;

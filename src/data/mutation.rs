@@ -14,6 +14,7 @@ use super::id::{Dot, OpId};
 use super::op::Key;
 use super::path::{Component, Path};
 use super::row::{Generation, Put, Row, tally_is_live};
+use super::section::Section;
 
 /// The estimated encoded size of a mutation without its effects, for use in [`Delta::bytes`].
 const MUTATION_BYTES: usize = 24;
@@ -128,6 +129,7 @@ impl Delta {
                 effect.put,
                 None | Some(Put::Register { payload: None, .. } | Put::Floor { .. } | Put::RetriedRemoved { .. })
             ) || effect.closes_generation()
+                || Section::HEAD.name_at(&effect.path).is_some()
         };
         self.mutations.iter().all(|one| one.effects.iter().all(takes))
     }

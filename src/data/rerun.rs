@@ -1,5 +1,6 @@
 //! What happens if two coordinators run one operation, and neither knows of the other.
 
+use super::extended::Access;
 use super::hyperloglog::SketchOp;
 use super::list::ListOp;
 use super::op::Condition;
@@ -37,6 +38,9 @@ impl Operation<'_> {
             Self::HyperLogLog(SketchOp::Merge(_)) => Rerun::Irreversible,
             Self::Sorted(op) => of_sorted(op),
             Self::List(op) => of_list(op),
+            Self::Stream(op) if op.access() == Access::Write => Rerun::Supersedes,
+            // Any number of trims leaves the entries that one of them must keep.
+            Self::Stream(_) => Rerun::Merges,
             Self::Key(_) | Self::Flush(_) | Self::String(_) | Self::Counter(_) | Self::HyperLogLog(_) => Rerun::Merges,
             Self::Set(_) | Self::Hash(_) | Self::Siblings(_) | Self::Flag(_) | Self::Step(_) => Rerun::Merges,
         }

@@ -213,13 +213,18 @@ pub(crate) struct Entry {
 
 impl Entry {
     pub fn new(id: StreamId, ordinal: u64, fields: &[Bytes]) -> Self {
-        let mut value = Vec::with_capacity(8 + fields.iter().map(|part| 4 + part.len()).sum::<usize>());
+        let mut value = Vec::with_capacity(Self::size(fields));
         value.extend(ordinal.to_be_bytes());
         for part in fields {
             value.extend((part.len() as u32).to_be_bytes());
             value.extend_from_slice(part);
         }
         Self { id, value: value.into() }
+    }
+
+    /// Returns the size of the value that stores `fields`.
+    pub fn size(fields: &[Bytes]) -> usize {
+        8 + fields.iter().map(|part| 4 + part.len()).sum::<usize>()
     }
 
     /// Returns the number of entries that had ever been added to the stream, including this one, as far as its writer knew.

@@ -46,6 +46,9 @@ impl Replica {
         if let Operation::List(op) = operation {
             return self.answer_from_list_index(overlay, key, op, as_of);
         }
+        if let Operation::Stream(op) = operation {
+            return self.answer_from_stream_index(overlay, key, op, as_of);
+        }
         if let Operation::Sorted(SortedOp::Range { selection }) = operation {
             return self.answer_from_score_index(overlay, key, selection, as_of);
         }

@@ -1,5 +1,6 @@
 //! What an operation requires of its coordinator. The coordinator computes this once, when it admits the request.
 
+use crate::data::consistency::Level;
 use crate::data::extended::Access;
 use crate::data::object::Object;
 use crate::data::op::{Kind, RequestError};
@@ -57,6 +58,8 @@ pub(crate) enum Handling {
     Counts,
     /// The operation continues a scan of a collection, even if the key has gained another data type meanwhile.
     ContinuesScan,
+    /// The read must not return an entry without the earlier ones, which only the coordinator of the additions has for certain.
+    ReadsInOrder,
     /// The write replaces the key's value of any data type.
     Replaces {
         /// True if the write fails with `WrongType` when the key holds only other data types.
@@ -170,10 +173,20 @@ impl Needs {
         self.is_conditional() || self.is_plain_removal() || alike && self.handling == Handling::Increments
     }
 
+    /// Returns true if a read at `level` goes to the first owner. The other levels have chosen speed over order.
+    pub fn reads_at_first_owner(self, level: Level) -> bool {
+        self.handling == Handling::ReadsInOrder && !matches!(level, Level::Count(1) | Level::LocalQuorum)
+    }
+
+    /// Returns true if the write could take an entry, or an ID, that a write in the middle of its read phases has selected.
+    pub fn competes_for_entries(self) -> bool {
+        self.is_conditional() && (self.access == Access::Remove || self.rows == OwnRows::Of(Type::Stream))
+    }
+
     /// Returns true if an owner tries to confirm its copy even after that has recently failed. This pays for a
     /// count, and for a conditional write to a collection, which may need several read phases to select its entries.
     pub fn seeks_confirmation(self) -> bool {
-        let selects = matches!(self.rows, OwnRows::Of(Type::List | Type::SortedSet | Type::Set));
+        let selects = matches!(self.rows, OwnRows::Of(Type::List | Type::SortedSet | Type::Set | Type::Stream));
         self.handling == Handling::Counts || self.is_conditional() && selects
     }
 

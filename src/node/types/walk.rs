@@ -2,10 +2,12 @@
 //! type decides what each one reads.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::list::selection::Selection;
 use super::list::walk::ListWalk;
 use super::sorted::range_walk::RangeWalk;
+use super::stream::walk::{Listed, Steps, StreamWalk};
 use super::{DataType, Facts, Found, Mutations};
 use crate::data::context::Context;
 use crate::data::mutation::Delta;
@@ -14,6 +16,7 @@ use crate::data::op::{Reply, RequestError};
 use crate::data::path::Path;
 use crate::data::row::{Generation, Row};
 use crate::data::sorted::SortedOp;
+use crate::node::injected_bugs::InjectedBug;
 use crate::wire::message::Scope;
 
 /// One owner's rows in a read phase, with its causal context.
@@ -25,12 +28,14 @@ pub(crate) struct WalkLimits {
     pub whole_entries: u32,
     /// The maximum size of the entries in a reply.
     pub reply_bytes: usize,
+    pub planted: InjectedBug,
 }
 
 #[derive(Debug)]
 pub(crate) enum Walk {
     Sorted(Box<RangeWalk>),
     List(Box<ListWalk>),
+    Stream(Box<StreamWalk>),
 }
 
 /// The state of a walk after a read phase.
@@ -47,6 +52,7 @@ pub(crate) enum Progress {
 pub(crate) enum Narrowed {
     Sorted(Box<SortedOp>),
     List(Box<Selection>),
+    Stream(Arc<dyn Steps>, Vec<Listed>),
 }
 
 impl Narrowed {
@@ -54,6 +60,7 @@ impl Narrowed {
         match self {
             Self::Sorted(op) => op.answer(found),
             Self::List(selection) => selection.reply(),
+            Self::Stream(steps, lists) => steps.reply(lists, found),
         }
     }
 
@@ -61,6 +68,7 @@ impl Narrowed {
         match self {
             Self::Sorted(op) => op.plan(out, facts),
             Self::List(selection) => selection.plan(out, facts),
+            Self::Stream(steps, lists) => steps.write(lists, out, facts),
         }
     }
 }
@@ -82,6 +90,7 @@ impl Walk {
         match self {
             Self::Sorted(walk) => walk.scope(),
             Self::List(walk) => walk.scope(),
+            Self::Stream(walk) => walk.scope(),
         }
     }
 
@@ -90,6 +99,7 @@ impl Walk {
         match self {
             Self::Sorted(walk) => walk.expired(),
             Self::List(walk) => walk.expired(),
+            Self::Stream(walk) => walk.expired(),
         }
     }
 
@@ -106,8 +116,11 @@ impl Walk {
     /// Makes the owners' replies cover the same entries, so that they can be merged. Returns the scope within which
     /// hints apply, if it is not the one that was read.
     pub fn align(&mut self, replies: Vec<OwnerReply>, hinted: &[Delta]) -> Option<Scope> {
-        let Self::List(walk) = self else { return None };
-        walk.align(replies, hinted);
+        match self {
+            Self::Sorted(_) => return None,
+            Self::List(walk) => walk.align(replies, hinted),
+            Self::Stream(walk) => walk.align(replies, hinted),
+        }
         Some(Scope::AllFields)
     }
 
@@ -121,6 +134,7 @@ impl Walk {
         match self {
             Self::Sorted(walk) => walk.whole_limit().is_none(),
             Self::List(walk) => walk.has_progress(),
+            Self::Stream(walk) => walk.has_progress(),
         }
     }
 
@@ -129,6 +143,7 @@ impl Walk {
         match self {
             Self::Sorted(walk) => walk.is_counting(),
             Self::List(walk) => walk.may_pause(),
+            Self::Stream(walk) => !walk.has_progress(),
         }
     }
 
@@ -144,6 +159,7 @@ impl Walk {
         match self {
             Self::Sorted(walk) => walk.absorb(rows, evaluated, next, wall_ms),
             Self::List(walk) => walk.absorb(rows, evaluated, wall_ms),
+            Self::Stream(walk) => walk.absorb(rows, evaluated, wall_ms),
         }
     }
 }

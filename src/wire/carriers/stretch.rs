@@ -1,4 +1,4 @@
-//! Reads of a list in order, carried in the released [`Scope`] and [`Row`] types like those of a sorted set (`scope`).
+//! Reads of a list or a stream in order, carried in the released [`Scope`] and [`Row`] types like those of a sorted set (`scope`).
 //!
 //! A [`Stretch`] travels as a [`Scope::Fields`] with one reserved name. The replica replies with the key's expiry rows,
 //! the rows of the elements, and a row that holds an [`Outline`] and is never stored.
@@ -14,12 +14,15 @@ use crate::data::id::{Dot, Incarnation};
 use crate::data::list::End;
 use crate::data::path::{Component, Path};
 use crate::data::row::{Generation, Row, Sibling};
+use crate::data::section::Section;
 use crate::data::types::RESERVED;
 use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
 use crate::wire::message::Scope;
 
 /// The byte after [`RESERVED`] in the name that carries a stretch, and in the name of the outline's row.
 const STRETCH: &[u8] = b"x";
+/// The same for a stretch of a stream, which its [`Part`] follows.
+const WITH_PART: &[u8] = b"y";
 
 /// The consecutive elements of a list that one read asks for.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -35,6 +38,25 @@ pub(crate) struct Stretch {
     pub expired: Vec<Generation>,
     /// Asks the replica for its changes to the list that this causal context lacks.
     pub since: Option<Context>,
+    #[serde(skip)]
+    pub part: Part,
+}
+
+/// The additions to a [`Stretch`] of a stream. A list has the default.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Part {
+    /// The rows that count as the elements.
+    pub section: Section,
+    /// The stretch ends with this ID.
+    pub until: Option<Bytes>,
+    /// Further fields to read, sorted.
+    pub names: Vec<Bytes>,
+}
+
+impl Part {
+    pub fn is_named(&self, path: &Path) -> bool {
+        path.component == Component::Field && self.names.binary_search(&path.member).is_ok()
+    }
 }
 
 impl Stretch {
@@ -42,17 +64,26 @@ impl Stretch {
     pub fn of(scope: &Scope) -> Option<Self> {
         let Scope::Fields(fields) = scope else { return None };
         let [name] = &fields[..] else { return None };
-        codec::decode_v7(name.strip_prefix(RESERVED)?.strip_prefix(STRETCH)?, MESSAGE_BYTES_MAX).ok()
+        let name = name.strip_prefix(RESERVED)?;
+        if let Some(both) = name.strip_prefix(WITH_PART) {
+            let (stretch, part): (Self, Part) = codec::decode_v7(both, MESSAGE_BYTES_MAX).ok()?;
+            return Some(Self { part, ..stretch });
+        }
+        codec::decode_v7(name.strip_prefix(STRETCH)?, MESSAGE_BYTES_MAX).ok()
     }
 
     pub fn scope(&self) -> Scope {
-        Scope::Fields(vec![[RESERVED, STRETCH, &codec::encode_v7(self)[..]].concat().into()])
+        let (code, encoded) = match self.part.section == Section::LIST {
+            true => (STRETCH, codec::encode_v7(self)),
+            false => (WITH_PART, codec::encode_v7(&(self, &self.part))),
+        };
+        Scope::Fields(vec![[RESERVED, code, &encoded[..]].concat().into()])
     }
 
     /// Returns true if `id` is in the stretch and not beyond `end`, the ID at which a reply stopped.
     pub fn contains(&self, id: &[u8], end: Option<&Bytes>) -> bool {
         self.after.as_ref().is_none_or(|after| self.from.precedes(after, id))
-            && end.is_none_or(|end| !self.from.precedes(end, id))
+            && end.or(self.part.until.as_ref()).is_none_or(|end| !self.from.precedes(end, id))
     }
 }
 

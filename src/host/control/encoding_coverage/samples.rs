@@ -269,8 +269,15 @@ fn carried_reads() -> String {
     let (range, expired) = (Range::Rank(1, -2), vec![Generation(6)]);
     let window = Window { range, reverse: true, after: at(4), before: at(5), expired, limit: 7, counts_only: false };
     let summary = Summary { count: 2, names: 3, end: at(4) };
-    let stretch =
-        Stretch { from: End::Left, after: None, limit: 2, counts_only: true, expired: Vec::new(), since: None };
+    let stretch = Stretch {
+        from: End::Left,
+        after: None,
+        limit: 2,
+        counts_only: true,
+        expired: Vec::new(),
+        since: None,
+        part: Default::default(),
+    };
     let outline = Outline { length: 2, digest: 3, count: 4, end: None, changes: None };
     let scan = || ScanRequest { partition: Partition(2), after: Some(3), limit: 4, timeout_us: 5, majority: true };
     let types = vec![Type::String, Set, Hash, SortedSet, HyperLogLog, Siblings, Flag, List];

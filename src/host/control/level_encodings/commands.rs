@@ -222,7 +222,11 @@ fn serial_commands_scripts_and_lists_keep_their_encodings() {
     let errors = [TermsError::Behind, TermsError::BadSession, TermsError::Conflict];
     pin(&mut actual, "terms-error", errors.map(|error| error("e".into())).into());
     let (after, expired, since) = (Some("i".into()), vec![Generation(3)], Some(context()));
-    pin(&mut actual, "stretch", vec![Stretch { from: End::Left, after, limit: 2, counts_only: true, expired, since }]);
+    pin(
+        &mut actual,
+        "stretch",
+        vec![Stretch { from: End::Left, after, limit: 2, counts_only: true, expired, since, part: Default::default() }],
+    );
     let changes = Some(vec![Change { dot: DOT, id: "i".into(), growth: -1 }]);
     pin(&mut actual, "outline", vec![Outline { length: 2, digest: 3, count: 4, end: Some("e".into()), changes }]);
     let _ = writeln!(actual, "stored-vote {:x}", codec::encode(&vote()));

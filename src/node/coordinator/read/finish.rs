@@ -208,7 +208,7 @@ impl Coordinator {
         let Some((mut running, mut object, skipped)) = self.walk(cx, running, object)? else { return Ok(()) };
         let (as_of, wall_ms) = (cx.as_of(running.partition)?, cx.now.wall_ms);
         object.end_by(as_of);
-        let mut others = self.others(cx, &running, &object, owner)?;
+        let mut others = if skipped > 0 { Object::default() } else { self.others(cx, &running, &object, owner)? };
         others.end_by(as_of);
         // Live entries may be on a later page, unless this page shows that the rows belong to another type.
         let (rows, next) = (running.needs.rows, running.paging.next_cursor);

@@ -58,7 +58,11 @@ pub(in crate::node::coordinator) fn scope(
         return Ok(scope.clone());
     }
     let whole_rows = WHOLE_ROWS.min(cx.options.entries_max);
-    let limits = WalkLimits { whole_entries: whole_rows as u32, reply_bytes: cx.options.message_bytes_max / 2 };
+    let limits = WalkLimits {
+        whole_entries: whole_rows as u32,
+        reply_bytes: cx.options.message_bytes_max / 2,
+        planted: cx.options.planted,
+    };
     if paging.walk.is_none()
         && let Some(mut walk) = operation.walk(limits)
     {

@@ -231,13 +231,13 @@ impl Objects {
         }
     }
 
-    /// Returns the head of the key's index that starts at `section`. Its entry has a name that no row can have.
-    pub(in crate::node::replica) fn head(&self, prefix: &[u8], section: u8) -> Option<Arc<Head>> {
-        self.get(&separate_name(prefix, Component::Register, &[section]))?.head.clone()
+    /// Returns the head of the key's index of `section`. Its entry has a name that no row can have.
+    pub(in crate::node::replica) fn head(&self, prefix: &[u8], section: &[u8]) -> Option<Arc<Head>> {
+        self.get(&separate_name(prefix, Component::Register, section))?.head.clone()
     }
 
-    pub(in crate::node::replica) fn set_head(&mut self, prefix: &[u8], section: u8, head: Option<Arc<Head>>) {
-        let name = separate_name(prefix, Component::Register, &[section]);
+    pub(in crate::node::replica) fn set_head(&mut self, prefix: &[u8], section: &[u8], head: Option<Arc<Head>>) {
+        let name = separate_name(prefix, Component::Register, section);
         let empty = Known::new(&name, self.era(prefix), Mask::default(), Held::Nothing, Packed::default());
         let bytes = empty.bytes + head.as_ref().map_or(0, |head| head.bytes());
         self.cache.insert(name, Known { head, bytes, ..empty });

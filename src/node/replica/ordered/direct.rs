@@ -1,9 +1,9 @@
-//! Answers a read of a list or a sorted set with one scan of its index, and without reading a row.
+//! Answers a read of a list, a stream or a sorted set with one scan of its index, and without reading a row.
 
 use bytes::Bytes;
 
 use super::heads::Head;
-use super::list_index::row_in;
+use super::list_index::{Chain, index_prefix, row_in};
 use super::score_index::{generation_start, has_entries, sorted_section};
 use super::score_read::Found;
 use crate::data::clock::AsOf;
@@ -11,7 +11,9 @@ use crate::data::list::{End, ListOp};
 use crate::data::object::Object;
 use crate::data::op::{Key, Reply};
 use crate::data::path::{Component, key_prefix, split_row_key};
+use crate::data::section::Section;
 use crate::data::sorted::{Range, Selection};
+use crate::data::stream::StreamOp;
 use crate::data::types::Type;
 use crate::node::replica::direct::only_value;
 use crate::node::replica::rules::Rulebook;
@@ -21,6 +23,12 @@ use crate::wire::carriers::scope::Window;
 
 /// The most entries that a direct answer skips and returns. A longer read takes a walk, which lets other requests run.
 const ENTRIES_MAX: u64 = 1_024;
+
+fn only_live_chain<'a>(head: &'a Head, expiries: &Object, as_of: AsOf) -> Option<&'a Chain> {
+    let is_live = |chain: &&Chain| chain.generations.iter().any(|it| expiries.is_alive(*it, None, as_of.wall_ms));
+    let mut live = head.chains().iter().filter(is_live);
+    live.next().filter(|_| live.next().is_none())
+}
 
 impl Replica {
     /// Returns the expiry rows of the generations in `head` as they apply, or the error that has left the indexes incomplete.
@@ -57,13 +65,9 @@ impl Replica {
             _ => return Ok(None),
         };
         let prefix = key_prefix(self.partition_of(key), key);
-        let head = self.list_head(overlay, &prefix)?;
+        let head = self.list_head(overlay, &prefix, &Section::LIST)?;
         let expiries = self.expiries(overlay, key, &prefix, &head, as_of)?;
-        let mut live = head
-            .chains()
-            .iter()
-            .filter(|chain| chain.generations.iter().any(|it| expiries.is_alive(*it, None, as_of.wall_ms)));
-        let (Some(chain), None) = (live.next(), live.next()) else { return Ok(None) };
+        let Some(chain) = only_live_chain(&head, &expiries, as_of) else { return Ok(None) };
         let Some(range) = range else { return Ok(Some(Reply::Integer(chain.length as i64))) };
         let ranks = Selection::new(range).ranks(chain.length);
         let (take, behind) = (ranks.end - ranks.start, chain.length - ranks.end);
@@ -91,6 +95,49 @@ impl Replica {
             values.reverse();
         }
         Ok(Some(if matches!(op, ListOp::Index { .. }) { Reply::Value(values.pop()) } else { Reply::Members(values) }))
+    }
+
+    pub(in crate::node::replica) fn answer_from_stream_index(
+        &mut self,
+        overlay: &Overlay,
+        key: &Key,
+        op: &StreamOp,
+        as_of: AsOf,
+    ) -> Result<Option<Reply>, StoreError> {
+        let span = match op {
+            StreamOp::Range(span) if span.count > 0 => Some(*span),
+            StreamOp::Length => None,
+            _ => return Ok(None),
+        };
+        let prefix = key_prefix(self.partition_of(key), key);
+        let head = self.list_head(overlay, &prefix, &Section::ENTRIES)?;
+        let expiries = self.expiries(overlay, key, &prefix, &head, as_of)?;
+        let Some(chain) = only_live_chain(&head, &expiries, as_of) else { return Ok(None) };
+        let Some(span) = span else { return Ok(Some(Reply::Integer(chain.length as i64))) };
+        let ((after, until), mut is_complete) = (span.bounds(), true);
+        let (mut buffer, mut lengths) = (Vec::<u8>::new(), Vec::<(usize, usize)>::new());
+        chain.scan(
+            overlay,
+            &index_prefix(&prefix, &Section::ENTRIES),
+            (span.from, after.as_deref()),
+            |id, entry| {
+                if until.as_ref().is_some_and(|until| span.from.precedes(until, id)) {
+                    return false;
+                }
+                let Some(value) = row_in(entry).and_then(only_value).filter(|_| lengths.len() < ENTRIES_MAX as usize)
+                else {
+                    is_complete = false;
+                    return false;
+                };
+                buffer.extend_from_slice(id);
+                buffer.extend_from_slice(value);
+                lengths.push((id.len(), value.len()));
+                span.count > lengths.len() as u64
+            },
+        )?;
+        let mut buffer = Bytes::from(buffer);
+        let pairs = lengths.into_iter().map(|(id, value)| (buffer.split_to(id), buffer.split_to(value)));
+        Ok(is_complete.then(|| Reply::Pairs(pairs.collect())))
     }
 
     pub(in crate::node::replica) fn answer_from_score_index(

@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::list_index::{Chain, IndexKey, ListEntry, row_in};
+use super::list_index::{Chain, IndexKey, ListEntry, index_prefix, row_in};
 use super::score_index::{
     ASCENDING, LIST_HEADER, first_key, has_entries, section_start, sorted_section, unsorted_section,
 };
 use crate::data::list::End;
 use crate::data::path::{Component, split_row_key};
 use crate::data::row::{Generation, Row};
-use crate::data::types::{RESERVED, Type};
+use crate::data::section::Section;
 use crate::node::replica::keys::upper_bound;
 use crate::node::replica::{Overlay, Replica, corrupt, decode};
 use crate::storage::{Space, StoreError};
@@ -124,7 +124,7 @@ impl Replica {
         &mut self,
         overlay: &Overlay,
         prefix: &[u8],
-        section: u8,
+        section: &[u8],
         load: impl FnOnce() -> Result<Head, StoreError>,
     ) -> Result<Arc<Head>, StoreError> {
         if self.bypasses_heads(overlay) {
@@ -139,15 +139,20 @@ impl Replica {
         Ok(head)
     }
 
-    pub(super) fn list_head(&mut self, overlay: &Overlay, prefix: &[u8]) -> Result<Arc<Head>, StoreError> {
-        self.head(overlay, prefix, LIST_HEADER, || {
-            let header = overlay.get(Space::Meta, &section_start(prefix, LIST_HEADER))?;
+    pub(super) fn list_head(
+        &mut self,
+        overlay: &Overlay,
+        prefix: &[u8],
+        section: &Section,
+    ) -> Result<Arc<Head>, StoreError> {
+        self.head(overlay, prefix, section.as_bytes(), || {
+            let header = overlay.get(Space::Meta, &section_start(&index_prefix(prefix, section), LIST_HEADER))?;
             header.map_or(Ok(Vec::new()), |bytes| decode(&bytes, "a list's header")).map(Head::List)
         })
     }
 
     pub(super) fn sorted_head(&mut self, overlay: &Overlay, prefix: &[u8]) -> Result<Arc<Head>, StoreError> {
-        self.head(overlay, prefix, ASCENDING, || {
+        self.head(overlay, prefix, &[ASCENDING], || {
             let (section, mut generations) = (sorted_section(prefix), Vec::new());
             let (mut from, to) = (section.clone(), upper_bound(&section));
             while let Some(first) = first_key(overlay, &from, &to)? {
@@ -161,14 +166,14 @@ impl Replica {
 
     /// Drops a sorted set's cached head unless it leads a read to the new index entry `key`.
     pub(super) fn note_sorted_entry(&mut self, prefix: &[u8], key: &[u8]) {
-        let Some(head) = self.objects.head(prefix, ASCENDING) else { return };
+        let Some(head) = self.objects.head(prefix, &[ASCENDING]) else { return };
         let rest = key[1 + prefix.len()..].strip_prefix(&[ASCENDING]).unwrap_or_default();
         if !head.generations().iter().any(|generation| rest.starts_with(&generation.0.to_be_bytes())) {
-            self.objects.set_head(prefix, ASCENDING, None);
+            self.objects.set_head(prefix, &[ASCENDING], None);
         }
     }
 
-    /// Returns the row with the storage key `at`, or `Some(None)` if it is absent, provided that it belongs to a list whose
+    /// Returns the row with the storage key `at`, or `Some(None)` if it is absent, provided that it belongs to a section whose
     /// index can answer.
     pub(in crate::node::replica) fn element_from_index(
         &mut self,
@@ -176,15 +181,18 @@ impl Replica {
         at: &[u8],
     ) -> Result<Option<Option<Row>>, StoreError> {
         let Some((prefix, Component::Field, name)) = split_row_key(at) else { return Ok(None) };
-        if Type::of_field(name) != Type::List || self.scores.failure.is_some() || overlay.touches(Space::Rows, at) {
+        let Some((section, id)) = Section::split(name) else { return Ok(None) };
+        // Every addition reads a stream's head, which the cache of rows serves without a scan.
+        if section == Section::HEAD || self.scores.failure.is_some() || overlay.touches(Space::Rows, at) {
             return Ok(None);
         }
-        let (Some(head), Some(mask)) = (self.objects.head(prefix, LIST_HEADER), self.known_mask(overlay, prefix))
+        let (Some(head), Some(mask)) =
+            (self.objects.head(prefix, section.as_bytes()), self.known_mask(overlay, prefix))
         else {
             return Ok(None);
         };
         for chain in head.chains() {
-            if let Some(value) = self.scores.ends.find(overlay, prefix, chain, &name[RESERVED.len() + 1..])? {
+            if let Some(value) = self.scores.ends.find(overlay, &index_prefix(prefix, &section), chain, id)? {
                 return row_in(&value).map(|row| decode(row, "a row").map(Some)).transpose();
             }
         }

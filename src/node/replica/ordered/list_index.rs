@@ -11,7 +11,10 @@
 //!
 //! Elements with the same TTL generations share a chain, so a read skips an expired list without visiting it. An element
 //! has several generations only after concurrent writes. An empty list has no entry.
+//!
+//! Each [`Section`] of a stream is indexed like a list of its own, under a longer prefix ([`index_prefix`]).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -20,11 +23,12 @@ use smallvec::SmallVec;
 
 use super::heads::Head;
 use super::legacy;
-use super::score_index::{LIST_ENTRIES, LIST_HEADER, TAG, section_start};
+use super::score_index::{LIST_ENTRIES, LIST_HEADER, STREAM, TAG, section_start};
 use crate::data::id::mix64;
-use crate::data::list::{self, End};
+use crate::data::list::End;
 use crate::data::object::Object;
 use crate::data::row::{Generation, Row};
+use crate::data::section::Section;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::arena::Arena;
 use crate::node::replica::rules::Rulebook;
@@ -39,6 +43,16 @@ const UNLINKED: u8 = 0;
 const COPY_BYTES_MAX: usize = 247;
 
 pub(super) type IndexKey = SmallVec<[u8; 128]>;
+
+/// Returns the prefix under which a section of the key with the row-key prefix `prefix` is indexed.
+pub(super) fn index_prefix(prefix: &[u8], section: &Section) -> IndexKey {
+    let mut all = IndexKey::from_slice(prefix);
+    if *section != Section::LIST {
+        all.push(STREAM);
+        all.extend_from_slice(section.as_bytes());
+    }
+    all
+}
 
 /// The part of an element's row that the index records.
 pub(in crate::node::replica) struct Indexed {
@@ -195,11 +209,13 @@ impl Replica {
     pub(super) fn index_list(
         &mut self,
         overlay: &mut Overlay,
-        prefix: &[u8],
+        row_prefix: &[u8],
+        section: &Section,
         changed: &[(Bytes, Bytes)],
         rules: &mut Rulebook,
     ) -> Result<(), StoreError> {
-        let mut chains = self.list_head(overlay, prefix)?.chains().to_vec();
+        let prefix: &[u8] = &index_prefix(row_prefix, section);
+        let mut chains = self.list_head(overlay, row_prefix, section)?.chains().to_vec();
         for chain in &mut chains {
             self.unindex(overlay, prefix, chain, changed)?;
         }
@@ -207,7 +223,7 @@ impl Replica {
             let Some(row) = overlay.get(Space::Rows, at)? else { continue };
             let decoded: Row = decode(&row, "a row")?;
             if !rules.is_whole() {
-                rules.cover(overlay, prefix, [(&list::path(id), &decoded)])?;
+                rules.cover(overlay, row_prefix, [(&section.path(id), &decoded)])?;
             }
             if let Some(indexed) = Indexed::of(&decoded, &rules.known) {
                 let (key, value) = add(&mut self.arena, &mut chains, prefix, id, indexed, &row);
@@ -215,7 +231,7 @@ impl Replica {
             }
         }
         chains.retain(|chain| chain.ends[0].is_some());
-        if self.cluster_version < PROVENANCE_VERSION {
+        if self.cluster_version < PROVENANCE_VERSION && *section == Section::LIST {
             chains.iter().try_for_each(|chain| legacy::link(overlay, prefix, chain, changed))?;
         }
         match self.arena.concat(&[&[TAG][..], prefix, &[LIST_HEADER][..]]) {
@@ -223,7 +239,7 @@ impl Replica {
             header => overlay.put(Space::Meta, header, self.arena.encode(&chains)),
         }
         if self.planted != InjectedBug::IndexHeadsKept {
-            self.objects.set_head(prefix, LIST_HEADER, Some(Arc::new(Head::List(chains))));
+            self.objects.set_head(row_prefix, section.as_bytes(), Some(Arc::new(Head::List(chains))));
         }
         Ok(())
     }
@@ -269,12 +285,14 @@ impl Replica {
 
 /// Returns the index entries that the rows of one key imply, for the simulator to compare with the stored ones.
 pub(super) fn implied_by(prefix: &[u8], object: &Object) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let (mut arena, mut chains) = (Arena::default(), Vec::new());
+    let (mut arena, mut headers) = (Arena::default(), BTreeMap::<Vec<u8>, Vec<Chain>>::new());
     let mut entries = Vec::from_iter(object.rows.iter().filter_map(|(path, row)| {
-        let (key, value) =
-            add(&mut arena, &mut chains, prefix, &list::id_at(path)?, Indexed::of(row, object)?, &codec::encode(row));
+        let (indexed, (section, id)) = (Indexed::of(row, object)?, Section::split(&path.member)?);
+        let prefix = index_prefix(prefix, &section);
+        let chains = headers.entry(section_start(&prefix, LIST_HEADER)).or_default();
+        let (key, value) = add(&mut arena, chains, &prefix, id, indexed, &codec::encode(row));
         Some((key.to_vec(), value.to_vec()))
     }));
-    entries.extend((!chains.is_empty()).then(|| (section_start(prefix, LIST_HEADER), codec::encode(&chains).to_vec())));
+    entries.extend(headers.into_iter().map(|(key, chains)| (key, codec::encode(&chains).to_vec())));
     entries
 }

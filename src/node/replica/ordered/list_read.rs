@@ -1,19 +1,20 @@
-//! Reads a stretch of a list through the list index.
+//! Reads a stretch of a list or a stream through the list index.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use super::heads::END_ENTRIES_MAX;
-use super::list_index::{Indexed, ListEntry, hash_in, row_in};
+use super::list_index::{Indexed, ListEntry, hash_in, index_prefix, row_in};
 use super::score_index::pending_elements;
 use crate::data::collect::CollectTree;
 use crate::data::context::{Context, Interval};
 use crate::data::id::Dot;
-use crate::data::list::{self, End};
+use crate::data::list::End;
 use crate::data::op::Key;
-use crate::data::path::{Path, key_prefix, row_key};
+use crate::data::path::{Component, Path, key_prefix, lookup_key, row_key};
 use crate::data::row::{Generation, Row};
+use crate::data::section::Section;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::garbage::Abridgement;
 use crate::node::replica::log::log_entry;
@@ -58,7 +59,7 @@ impl Replica {
             }
         }
         if let Some(since) = &stretch.since {
-            outline.changes = self.changes_since(overlay, key, since)?;
+            outline.changes = self.changes_since(overlay, key, &stretch.part.section, since)?;
             outline.end.take_if(|_| self.planted == InjectedBug::ListEndOmitted);
         }
         let mut changed_bytes = 0;
@@ -71,6 +72,12 @@ impl Replica {
             rows.extend(element);
         }
         outline.changes.take_if(|_| changed_bytes > PAGE_BYTES);
+        for path in stretch.part.names.iter().map(|name| Path::new(Component::Field, name.clone())) {
+            if let Some(row) = self.fetch_row(overlay, &lookup_key(&prefix, &path))? {
+                rules.cover(overlay, &prefix, [(&path, &row)])?;
+                rows.insert(path, row);
+            }
+        }
         let mut reply = Vec::from_iter(std::mem::take(&mut rules.known.rows));
         reply.push(outline.row());
         reply.extend(rows);
@@ -86,25 +93,31 @@ impl Replica {
         stretch: &Stretch,
         rules: &mut Rulebook,
     ) -> Result<(Vec<ListEntry>, Outline), StoreError> {
-        let changed: BTreeSet<Bytes> = pending_elements(overlay, prefix).map(|(id, _)| id).collect_tree();
-        let (mut entries, mut length, mut digest) = (Vec::new(), 0, 0);
-        let head = self.list_head(overlay, prefix)?;
+        let section = &stretch.part.section;
+        let indexed: &[u8] = &index_prefix(prefix, section);
+        let changed: BTreeSet<Bytes> = pending_elements(overlay, prefix, section).map(|(id, _)| id).collect_tree();
+        let (mut entries, mut length, mut digest) = (Vec::<ListEntry>::new(), 0, 0);
+        let head = self.list_head(overlay, prefix, section)?;
         rules.cover_generations(overlay, prefix, head.chains().iter().flat_map(|chain| chain.generations.iter()))?;
         for chain in head.chains().iter().filter(|chain| is_live(&chain.generations, stretch)) {
             (length, digest) = (length + chain.length, digest ^ chain.digest);
             let mut count = stretch.limit.max(1) as usize + 1;
             for id in &changed {
-                if let Some(value) = self.scores.ends.find(overlay, prefix, chain, id)? {
+                if let Some(value) = self.scores.ends.find(overlay, indexed, chain, id)? {
                     (length, digest, count) = (u64::saturating_sub(length, 1), digest ^ hash_in(&value)?, count + 1);
                 }
             }
             let is_current = |entry: &ListEntry| !changed.contains(&entry.id);
-            if stretch.after.is_none() && count <= END_ENTRIES_MAX {
-                let outermost = self.scores.ends.read(overlay, prefix, chain, stretch.from, count)?;
+            if stretch.after.is_none() && stretch.part.until.is_none() && count <= END_ENTRIES_MAX {
+                let outermost = self.scores.ends.read(overlay, indexed, chain, stretch.from, count)?;
                 entries.extend(outermost.iter().take(count).filter(|entry| is_current(entry)).cloned());
             } else {
-                let start = (stretch.from, stretch.after.as_deref());
-                entries.extend(chain.entries(overlay, prefix, start, count)?.into_iter().filter(is_current));
+                chain.scan(overlay, indexed, (stretch.from, stretch.after.as_deref()), |id, value| {
+                    let is_inside = stretch.contains(id, None);
+                    entries.extend(is_inside.then(|| ListEntry::new(id, value)).filter(is_current));
+                    count -= 1;
+                    is_inside && count > 0
+                })?;
             }
         }
         for id in changed {
@@ -131,7 +144,7 @@ impl Replica {
         stretch: &Stretch,
         rules: &mut Rulebook,
     ) -> Result<Option<(Path, Row)>, StoreError> {
-        let path = list::path(id);
+        let path = stretch.part.section.path(id);
         let row: Option<Row> = match copy {
             Some(copy) => Some(decode(copy, "a row")?),
             None => self.row(overlay, &row_key(prefix, &path))?,
@@ -151,6 +164,7 @@ impl Replica {
         &mut self,
         overlay: &Overlay,
         key: &Key,
+        section: &Section,
         since: &Context,
     ) -> Result<Option<Vec<Change>>, StoreError> {
         let partition = self.partition_of(key);
@@ -162,7 +176,7 @@ impl Replica {
         for Interval { incarnation, first, last } in since.missing(seen) {
             for dot in (first..=last).map(|counter| Dot { incarnation, counter }) {
                 let Some(entry) = log_entry(overlay, partition, dot)? else { return Ok(None) };
-                let ids = entry.paths.iter().filter(|_| entry.key == *key).filter_map(list::id_at);
+                let ids = entry.paths.iter().filter(|_| entry.key == *key).filter_map(|path| section.name_at(path));
                 changes.extend(ids.map(|id| Change::new(dot, id, entry.puts, &entry.removes)));
                 if changes.len() > CHANGES_MAX {
                     return Ok(None);

@@ -10,7 +10,7 @@
 //!   DESCENDING  see `legacy`
 //!   UNSORTED    member                                                                 empty
 //!   SKETCH      block u8 (marks the key as a HyperLogLog)                              empty
-//!   LIST_HEADER and LIST_ENTRIES: see `list_index`
+//!   LIST_HEADER, LIST_ENTRIES and STREAM: see `list_index`
 //! ```
 //!
 //! Entries are grouped by TTL generation, so a read
@@ -34,6 +34,7 @@ use crate::data::path::{
     Component, KeyPrefix, Path, field_prefix, key_prefix, lookup_key, row_key, row_prefix, split_row_key,
 };
 use crate::data::row::{Deadline, Generation, Row, tally_is_live};
+use crate::data::section::Section;
 use crate::data::sorted::{self, Position};
 use crate::data::types::{FIELD_COMPONENTS, RESERVED, Type};
 use crate::node::injected_bugs::InjectedBug;
@@ -53,6 +54,7 @@ const UNSORTED: u8 = 2;
 const SKETCH: u8 = 3;
 pub(super) const LIST_HEADER: u8 = 4;
 pub(super) const LIST_ENTRIES: u8 = 5;
+pub(super) const STREAM: u8 = 6;
 
 /// Marks an index entry whose score depends on which of the member's rows have expired, so a read must check the rows.
 pub(super) const TENTATIVE: &[u8] = &[1];
@@ -107,14 +109,14 @@ impl ScoreIndex {
     /// Marks the partition as having reserved fields if the row being written at `path` belongs to one, so
     /// that the rest of the batch sees the key's type.
     pub fn note(&mut self, partition: Partition, path: &Path) {
-        if matches!(Type::of_path(path), Some(Type::SortedSet | Type::HyperLogLog | Type::List)) {
+        if matches!(Type::of_path(path), Some(Type::SortedSet | Type::HyperLogLog | Type::List | Type::Stream)) {
             self.in_use.insert(partition, true);
         }
     }
 }
 
 impl Replica {
-    /// Returns false if the key certainly has no sorted set, HyperLogLog or list. In a partition without these
+    /// Returns false if the key certainly has no sorted set, HyperLogLog, list or stream. In a partition without these
     /// types, the answer comes from memory.
     pub(crate) fn may_hold_reserved_fields(&mut self, overlay: &Overlay, key: &Key) -> Result<bool, StoreError> {
         let partition = self.partition_of(key);
@@ -126,7 +128,7 @@ impl Replica {
         let prefix = key_prefix(partition, key);
         Ok(in_use
             && (!pending(overlay, &prefix).is_empty()
-                || pending_elements(overlay, &prefix).next().is_some()
+                || pending_rows(overlay, &prefix, &[]).next().is_some()
                 || has_entries(overlay, &[&[TAG][..], &prefix[..]].concat())?))
     }
 
@@ -147,14 +149,20 @@ impl Replica {
                 self.scores.failure = Some(error);
             }
         }
-        let mut elements = Vec::from_iter(pending_elements(overlay, &[]));
+        let mut elements = Vec::from_iter(pending_rows(overlay, &[], &[]));
         for ids in elements.chunk_by_mut(|(_, one), (_, other)| row_prefix(one) == row_prefix(other)) {
-            ids.sort_unstable();
+            ids.sort_unstable_by(|(_, one), (_, other)| field_at(one).cmp(field_at(other)));
             let Some(prefix) = row_prefix(&ids[0].1) else { continue };
             self.scores.in_use.insert(Partition(u16::from_be_bytes([prefix[0], prefix[1]])), true);
             let mut rules = self.rules_to_index(overlay, prefix);
-            if let Err(error) = self.index_list(overlay, prefix, ids, &mut rules.current) {
-                self.scores.failure = Some(error);
+            let mut rest = &ids[..];
+            while let Some((section, _)) = rest.first().and_then(|(_, at)| Section::split(field_at(at))) {
+                let count =
+                    rest.partition_point(|(_, at)| field_at(at)[RESERVED.len()..].starts_with(section.as_bytes()));
+                if let Err(error) = self.index_list(overlay, prefix, &section, &rest[..count], &mut rules.current) {
+                    self.scores.failure = Some(error);
+                }
+                rest = &rest[count..];
             }
         }
         (self.scores.ends, self.scores.former_rows) = Default::default();
@@ -229,14 +237,28 @@ pub(super) fn first_key(overlay: &Overlay, from: &[u8], to: &[u8]) -> Result<Opt
     Ok(first)
 }
 
-/// Returns the ID and the row key of each list element that the batch has changed, among the row keys that start with `within`.
-pub(super) fn pending_elements<'a>(overlay: &'a Overlay, within: &'a [u8]) -> impl Iterator<Item = (Bytes, Bytes)> {
-    overlay.written_keys(Space::Rows, within).filter_map(|at| {
-        let (_, component, name) = split_row_key(at)?;
-        let at = (component == Component::Field && Type::of_field(name) == Type::List)
-            .then(|| list_index::shareable(&[at]))?;
-        Some((at.slice(at.len() - name.len() + RESERVED.len() + 1..), at))
+/// Returns the name and the key of each row of `section` that the batch has changed, among the keys that start with `within`.
+pub(super) fn pending_elements<'a>(
+    overlay: &'a Overlay,
+    within: &'a [u8],
+    section: &'a Section,
+) -> impl Iterator<Item = (Bytes, Bytes)> {
+    pending_rows(overlay, within, section.as_bytes())
+}
+
+/// Like [`pending_elements`], for all sections that begin with `start`.
+fn pending_rows<'a>(overlay: &'a Overlay, within: &'a [u8], start: &'a [u8]) -> impl Iterator<Item = (Bytes, Bytes)> {
+    overlay.written_keys(Space::Rows, within).filter_map(move |at| {
+        let (_, Component::Field, field) = split_row_key(at)? else { return None };
+        field.strip_prefix(RESERVED)?.strip_prefix(start)?;
+        let (_, name) = Section::split(field)?;
+        let at = list_index::shareable(&[at]);
+        Some((at.slice(at.len() - name.len()..), at))
     })
+}
+
+fn field_at(row_key: &[u8]) -> &[u8] {
+    split_row_key(row_key).map(|(.., field)| field).unwrap_or_default()
 }
 
 /// Returns the other reserved fields that the batch has changed and the index does not reflect yet,
@@ -250,7 +272,7 @@ pub(super) fn pending(overlay: &Overlay, within: &[u8]) -> BTreeMap<(KeyPrefix, 
             Component::FieldCounter | Component::FieldRetry => member.get(4..).unwrap_or_default(),
             _ => continue,
         };
-        if name.starts_with(RESERVED) && Type::of_field(name) != Type::List {
+        if name.starts_with(RESERVED) && !matches!(Type::of_field(name), Type::List | Type::Stream) {
             let path = Path::new(component, Bytes::copy_from_slice(member));
             let Some(field) = path.field() else { continue };
             changed.entry((KeyPrefix::from_slice(prefix), field)).or_default().push(path);

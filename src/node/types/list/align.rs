@@ -14,15 +14,20 @@ use smallvec::SmallVec;
 use crate::data::collect::CollectTree;
 use crate::data::context::Context;
 use crate::data::id::Dot;
-use crate::data::list::{self, End};
+use crate::data::list::End;
 use crate::data::mutation::Delta;
+use crate::data::object::Object;
+use crate::data::op::RequestError;
 use crate::data::path::{Component, Path};
+use crate::data::row::Generation;
+use crate::data::section::Section;
 use crate::node::types::walk::OwnerReply;
+use crate::wire::carriers;
 use crate::wire::carriers::stretch::{Change, Outline, Stretch};
 
 /// The extent of the merged replies.
 #[derive(Debug)]
-pub(super) struct Aligned {
+pub(crate) struct Aligned {
     /// The replies cover the list up to and including this ID; `None` if they reach the other end.
     pub end: Option<Bytes>,
     /// The number of elements in the base's stretch.
@@ -37,26 +42,62 @@ pub(super) struct Aligned {
 
 impl Aligned {
     /// Describes replies that are all equal.
-    pub fn agreed(Outline { length, count, end, .. }: Outline) -> Self {
+    fn agreed(Outline { length, count, end, .. }: Outline) -> Self {
         Self { end, count, unlisted: length.saturating_sub(count), is_exact: true, context: None }
     }
 }
 
-/// Leaves each reply with its expiry rows and the elements of one common range. Returns `None`, and leaves no elements,
+/// What a walk remembers about the replies of a phase until they are merged.
+#[derive(Debug, Default)]
+pub(crate) struct Aligner {
+    pub aligned: Option<Aligned>,
+    /// The expiry rows of the aligned replies, before their merge.
+    reported: Object,
+}
+
+impl Aligner {
+    pub fn align(&mut self, stretch: &Stretch, replies: Vec<OwnerReply>, hinted: &[Delta]) {
+        let rows = replies.iter().flat_map(|(rows, _)| rows.iter());
+        let expiries = rows.filter(|(path, _)| path.component == Component::Deadline);
+        self.reported = Object::new(expiries.map(|(path, row)| (path.clone(), row.clone())));
+        self.aligned = align(stretch, replies, hinted);
+    }
+
+    /// Returns the extent of the merged `rows`, and the generations that their read should have listed as expired.
+    pub fn take(
+        &mut self,
+        rows: &Object,
+        evaluated: &Object,
+        wall_ms: u64,
+    ) -> Result<(Aligned, Vec<Generation>), RequestError> {
+        let Some(aligned) = Outline::of(&rows.rows).map(Aligned::agreed).or(self.aligned.take()) else {
+            return Err(RequestError::Protocol("an owner answered a read of a list without an outline".into()));
+        };
+        // The merge drops a generation that one owner has garbage-collected, but another owner may still count it.
+        let is_collected = |generation| generation != Generation(0) && rows.expiry(generation).is_none();
+        let mut expired = carriers::expired::encode(&std::mem::take(&mut self.reported), wall_ms, is_collected);
+        expired.extend(carriers::expired::encode(evaluated, wall_ms, |_| true));
+        expired.sort_unstable();
+        Ok((aligned, expired))
+    }
+}
+
+/// Leaves each reply with its expiry rows, its named rows and the elements of one common range. Returns `None`, and leaves no elements,
 /// if there is no reply or one lacks its outline.
-pub(super) fn align(stretch: &Stretch, mut replies: Vec<OwnerReply>, hinted: &[Delta]) -> Option<Aligned> {
+fn align(stretch: &Stretch, mut replies: Vec<OwnerReply>, hinted: &[Delta]) -> Option<Aligned> {
     let aligned = extend(stretch, &mut replies, hinted);
     let end = aligned.as_ref().filter(|_| !stretch.counts_only).map(|aligned| aligned.end.as_ref());
     for (rows, _) in replies {
         rows.retain(|path, _| {
-            path.component == Component::Deadline || end.is_some_and(|end| is_in(stretch, path, end))
+            path.component == Component::Deadline
+                || end.is_some_and(|end| is_in(stretch, path, end) || stretch.part.is_named(path))
         });
     }
     aligned
 }
 
 fn is_in(stretch: &Stretch, path: &Path, end: Option<&Bytes>) -> bool {
-    list::id_at(path).is_some_and(|id| stretch.contains(&id, end))
+    stretch.part.section.name_at(path).is_some_and(|id| stretch.contains(&id, end))
 }
 
 /// Continues the explained replies with the rows of the base.
@@ -77,7 +118,8 @@ fn extend(stretch: &Stretch, replies: &mut [OwnerReply], hinted: &[Delta]) -> Op
     let (base, known) = (&outlines[at], replies[at].1);
     let base_rows = (replies.len() > 1).then(|| replies[at].0.clone());
     let are_changes_complete = stretch.since.as_ref().is_some_and(|since| known.covers(since));
-    let (mut changes, mut ends) = (hinted_changes(hinted), SmallVec::from_buf([base.end.clone()]));
+    let (mut changes, mut ends) =
+        (hinted_changes(&stretch.part.section, hinted), SmallVec::from_buf([base.end.clone()]));
     for ((rows, context), outline) in replies.iter_mut().zip(&outlines) {
         let own = match &outline.changes {
             Some(own) if are_changes_complete => &own[..],
@@ -87,9 +129,9 @@ fn extend(stretch: &Stretch, replies: &mut [OwnerReply], hinted: &[Delta]) -> Op
                 continue;
             }
         };
-        let changed: BTreeSet<Path> = own.iter().map(|change| list::path(&change.id)).collect_tree();
+        let changed: BTreeSet<Path> = own.iter().map(|change| stretch.part.section.path(&change.id)).collect_tree();
         for (path, row) in base_rows.iter().flatten().filter(|(path, _)| path.component == Component::Field) {
-            if !is_in(stretch, path, outline.end.as_ref()) && !changed.contains(path) {
+            if !is_in(stretch, path, outline.end.as_ref()) && !changed.contains(path) && !stretch.part.is_named(path) {
                 rows.insert(path.clone(), row.clone());
             }
         }
@@ -109,12 +151,12 @@ fn extend(stretch: &Stretch, replies: &mut [OwnerReply], hinted: &[Delta]) -> Op
     Some(Aligned { end, count: base.count, unlisted, is_exact, context: (!is_exact).then(|| known.clone()) })
 }
 
-fn hinted_changes(hinted: &[Delta]) -> Vec<Change> {
+fn hinted_changes(section: &Section, hinted: &[Delta]) -> Vec<Change> {
     let mut changes = Vec::new();
     for mutation in hinted.iter().flat_map(|delta| &delta.mutations) {
         for effect in &mutation.effects {
             let change = |id| Change::new(mutation.dot, id, effect.put.is_some(), effect.removed());
-            changes.extend(list::id_at(&effect.path).map(change));
+            changes.extend(section.name_at(&effect.path).map(change));
         }
     }
     changes

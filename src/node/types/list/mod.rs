@@ -3,7 +3,7 @@
 //! `walk` reads a list stretch by stretch, `align` reconciles the owners' replies, `selection` picks the elements that
 //! an operation needs, and `effects` computes the reply and the mutations from them.
 
-mod align;
+pub(super) mod align;
 mod effects;
 pub(crate) mod selection;
 pub(crate) mod walk;

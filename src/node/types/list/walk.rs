@@ -3,7 +3,7 @@
 //! A push, a pop or `LLEN` normally takes one phase, which lists the outermost elements. If the replies do not settle
 //! the result, the phase is repeated once with a request for the owners' changes (`align`), or for all of a small list.
 
-use super::align::{Aligned, align};
+use super::align::{Aligned, Aligner};
 use super::selection::{Pass, Selection};
 use crate::data::list::{self, Element, ListOp};
 use crate::data::mutation::Delta;
@@ -12,14 +12,13 @@ use crate::data::op::RequestError;
 use crate::data::path::{Component, Path};
 use crate::data::row::{Generation, Row};
 use crate::node::types::walk::{Narrowed, OwnerReply, Progress, WalkLimits};
-use crate::wire::carriers;
-use crate::wire::carriers::stretch::{Outline, Stretch};
+use crate::wire::carriers::stretch::{Part, Stretch};
 use crate::wire::message::Scope;
 
 /// The maximum number of elements that one request returns or removes.
-const ELEMENTS_MAX: usize = 100_000;
+pub(crate) const ELEMENTS_MAX: usize = 100_000;
 /// The most elements that one read lists with their rows, and the most that it only counts.
-const LISTED_MAX: u64 = 2_048;
+pub(crate) const LISTED_MAX: u64 = 2_048;
 const COUNTED_MAX: u64 = 16_384;
 /// Listing this many more elements is cheaper than another read phase.
 const SPARE: u32 = 16;
@@ -35,9 +34,7 @@ pub(crate) struct ListWalk {
     limits: WalkLimits,
     /// The next read.
     stretch: Stretch,
-    aligned: Option<Aligned>,
-    /// The expiry rows of the aligned replies, before their merge.
-    reported: Object,
+    aligner: Aligner,
     /// True once the current pass has consumed a stretch.
     has_begun: bool,
     reversals: u8,
@@ -51,13 +48,20 @@ impl ListWalk {
     pub(super) fn new(op: &ListOp, limits: WalkLimits) -> Self {
         let selection = Selection::new(op);
         let (from, after) = (selection.pass.from, selection.cursor());
-        let stretch = Stretch { from, after, limit: 0, counts_only: false, expired: Vec::new(), since: None };
+        let stretch = Stretch {
+            from,
+            after,
+            limit: 0,
+            counts_only: false,
+            expired: Vec::new(),
+            since: None,
+            part: Part::default(),
+        };
         let mut walk = Self {
             selection,
             limits,
             stretch,
-            aligned: None,
-            reported: Object::default(),
+            aligner: Aligner::default(),
             has_begun: false,
             reversals: 0,
             listed_min: 1,
@@ -72,10 +76,7 @@ impl ListWalk {
     }
 
     pub fn align(&mut self, replies: Vec<OwnerReply>, hinted: &[Delta]) {
-        let rows = replies.iter().flat_map(|(rows, _)| rows.iter());
-        let expiries = rows.filter(|(path, _)| path.component == Component::Deadline);
-        self.reported = Object::new(expiries.map(|(path, row)| (path.clone(), row.clone())));
-        self.aligned = align(&self.stretch, replies, hinted);
+        self.aligner.align(&self.stretch, replies, hinted);
     }
 
     pub fn expired(&self) -> &[Generation] {
@@ -83,7 +84,7 @@ impl ListWalk {
     }
 
     pub fn unlisted(&self) -> u64 {
-        self.aligned.as_ref().map_or(0, |aligned| aligned.unlisted)
+        self.aligner.aligned.as_ref().map_or(0, |aligned| aligned.unlisted)
     }
 
     pub fn may_pause(&self) -> bool {
@@ -117,15 +118,8 @@ impl ListWalk {
     pub fn absorb(&mut self, rows: &Object, evaluated: &Object, wall_ms: u64) -> Result<Progress, RequestError> {
         // Other writes may have run since an earlier phase that made no progress.
         self.witness = self.witness.take().filter(|_| self.has_progress());
-        let aligned = Outline::of(&rows.rows).map(Aligned::agreed).or(self.aligned.take());
-        let Some(Aligned { end, count, unlisted, is_exact, context }) = aligned else {
-            return Err(RequestError::Protocol("an owner answered a read of a list without an outline".into()));
-        };
-        // The merge drops a generation that one owner has garbage-collected, but another owner may still count it.
-        let is_collected = |generation| generation != Generation(0) && rows.expiry(generation).is_none();
-        let mut expired = carriers::expired::encode(&std::mem::take(&mut self.reported), wall_ms, is_collected);
-        expired.extend(carriers::expired::encode(evaluated, wall_ms, |_| true));
-        expired.sort_unstable();
+        let (Aligned { end, count, unlisted, is_exact, context }, expired) =
+            self.aligner.take(rows, evaluated, wall_ms)?;
         if expired != self.stretch.expired {
             // The owners have read the wrong generations.
             *self = Self::new(&self.selection.op, self.limits);

@@ -1,0 +1,166 @@
+//! Computes the reply and the mutations of an operation on a stream from the results of its queries.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::select::{Selected, TRIM_STEP, select};
+use super::walk::{Listed, Query, Read, Steps};
+use crate::data::collect::CollectTree;
+use crate::data::failure::{Failure, Invalid};
+use crate::data::id::{Incarnation, mix64};
+use crate::data::object::Object;
+use crate::data::op::{Reply, RequestError};
+use crate::data::row::Put;
+use crate::data::section::Section;
+use crate::data::stream::{self, Entry, Head, Info, Keep, StreamError, StreamId, StreamOp, Trim};
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::types::generation::generation_for_addition;
+use crate::node::types::walk::WalkLimits;
+use crate::node::types::{Facts, Found, Mutations};
+use crate::wire::carriers::reply::stream_reply;
+
+impl Steps for StreamOp {
+    fn query(&self, read: &mut Read, _: WalkLimits, _: u64) -> Result<Option<Query>, RequestError> {
+        Ok(select(self, &read.lists).err().map(|query| *query))
+    }
+
+    fn reply(&self, lists: &[Listed], &Found { object, wall_ms, .. }: &Found) -> Reply {
+        let Selected { main, oldest, groups } = select(self, lists).expect("all queries have run");
+        let pairs = || {
+            let mut pairs = Vec::with_capacity(main.names.len());
+            for name in &main.names {
+                let written = stream::values(object, &Section::ENTRIES, name, wall_ms);
+                pairs.extend(written.filter_map(|it| Some((name.clone(), it.payload.clone()?))));
+            }
+            pairs
+        };
+        match self {
+            Self::Range(_) => Reply::Pairs(pairs()),
+            Self::Page(_) => Reply::PairPage { pairs: pairs(), next: main.has_more.then_some(0) },
+            Self::Head => stream_reply(&head_of(main, object, wall_ms)),
+            Self::Info => {
+                let [first, last] = [oldest, &main.names[..]].map(|names| first_entry(names, object, wall_ms));
+                let head = head_of(main, object, wall_ms).or((groups > 0).then(Head::default));
+                stream_reply(&head.map(|head| Info { head, length: length_of(main), groups, first, last }))
+            }
+            _ => Reply::Integer(length_of(main) as i64),
+        }
+    }
+
+    fn write(&self, lists: &[Listed], out: &mut Mutations, facts: &Facts) -> Result<Reply, RequestError> {
+        let Selected { main, oldest, .. } = select(self, lists).expect("all queries have run");
+        let Facts { object, wall_ms, planted, .. } = *facts;
+        let stored = head_of(main, object, wall_ms);
+        let mut head = stored.unwrap_or_default();
+        let exists = |id: &StreamId| Entry::all_at(object, *id, wall_ms).next().is_some();
+        let reaches_end = oldest.last() >= main.names.first();
+        // Entries that are so large that a step of them exceeds one request must still be trimmed.
+        let in_steps = |trim: &Trim, empties: bool| {
+            let is_rounded = trim.is_approximate && !empties && !lists.iter().any(|listed| listed.has_more);
+            &oldest[..oldest.len() - if is_rounded { oldest.len() % TRIM_STEP as usize } else { 0 }]
+        };
+        match self {
+            Self::Add { if_exists: true, .. } if stored.is_none() => return Ok(Reply::Value(None)),
+            Self::Add { id, fields, trim, .. } => {
+                let is_tagged =
+                    out.mint.incarnation != Incarnation::SERIAL && planted != InjectedBug::StreamIdsUntagged;
+                let tag = is_tagged.then(|| mix64(out.mint.incarnation.0) as u32);
+                let id = id.after(head.last_id, wall_ms, tag)?;
+                (head.last_id, head.entries_added) = (id, head.entries_added.saturating_add(1));
+                let drops_new = |trim: Trim| match trim.keep {
+                    Keep::MaxLen(most) => most == 0,
+                    Keep::MinId(lowest) => id < lowest,
+                };
+                let empties = reaches_end && trim.is_some_and(drops_new);
+                if !empties {
+                    put(
+                        out,
+                        facts,
+                        &Section::ENTRIES,
+                        [(id.to_bytes(), Entry::new(id, head.entries_added, fields).value)],
+                    );
+                }
+                if let Some(trim) = trim {
+                    remove(out, facts, in_steps(trim, empties), empties.then_some(head));
+                }
+                return Ok(Reply::Value(Some(id.to_string().into())));
+            }
+            Self::Trim(trim) => {
+                let gone = in_steps(trim, reaches_end);
+                return Ok(remove(out, facts, gone, stored.filter(|_| reaches_end && !gone.is_empty())));
+            }
+            Self::Delete { ids } => {
+                let gone: BTreeSet<StreamId> = ids.iter().copied().filter(exists).collect_tree();
+                let head = gone.last().map(|id| Head { max_deleted_id: head.max_deleted_id.max(*id), ..head });
+                return Ok(remove(out, facts, &Vec::from_iter(gone.into_iter().map(StreamId::to_bytes)), head));
+            }
+            Self::SetId { .. } if stored.is_none() => return Err(Failure::Invalid(Invalid::NoSuchKey).into()),
+            &Self::SetId { last_id, entries_added, max_deleted_id } => {
+                if last_id < head.max_deleted_id {
+                    return Err(StreamError::BelowDeleted.into());
+                } else if main.names.first().is_some_and(|last| last_id.to_bytes() < *last) {
+                    return Err(StreamError::BelowLastEntry.into());
+                } else if entries_added.is_some_and(|added| added < length_of(main)) {
+                    return Err(StreamError::TooFewAdded.into());
+                }
+                let max_deleted_id = max_deleted_id.filter(|id| *id != StreamId::MIN).unwrap_or(head.max_deleted_id);
+                put_head(
+                    out,
+                    facts,
+                    Head { last_id, entries_added: entries_added.unwrap_or(head.entries_added), max_deleted_id },
+                );
+            }
+            Self::Import { entries } => {
+                let new = entries.iter().filter(|entry| !exists(&entry.id));
+                put(out, facts, &Section::ENTRIES, new.map(|entry| (entry.id.to_bytes(), entry.value.clone())));
+            }
+            Self::ImportHead(new) => {
+                // After an `XSETID`, the ordinals of the entries may exceed the count in their head.
+                let entries_added = if new.last_id >= head.last_id { new.entries_added } else { head.entries_added };
+                put_head(out, facts, Head { entries_added, ..head.joined(*new) });
+            }
+            Self::RemoveHead => out.remove(vec![Section::HEAD.path(&[])], object),
+            Self::Length | Self::Range(_) | Self::Page(_) | Self::Head | Self::Info => {}
+        }
+        Ok(Reply::Bool(true))
+    }
+}
+
+/// While the owners differ, the length is an estimate. The search for the `last` entry is not.
+fn length_of(last: &Listed) -> u64 {
+    if last.names.is_empty() { 0 } else { last.length.max(1) }
+}
+
+fn first_entry(names: &[Bytes], object: &Object, wall_ms: u64) -> Option<Entry> {
+    Entry::all_at(object, StreamId::from_bytes(names.first()?)?, wall_ms).next()
+}
+
+/// Returns the head from the result of [`Query::last_entry`], or `None` if the stream has no head and no entry.
+pub(crate) fn head_of(last: &Listed, object: &Object, wall_ms: u64) -> Option<Head> {
+    // A retry does not see the entry of the attempt that it supersedes, and may take that entry's ID.
+    let before_own = || Some(Entry::new(StreamId::from_bytes(last.names.first()?)?.predecessor()?, 0, &[]));
+    let head = Head::of(object, first_entry(&last.names, object, wall_ms).or_else(before_own).as_ref(), wall_ms)?;
+    Some(Head { entries_added: head.entries_added.max(length_of(last)), ..head })
+}
+
+fn put(out: &mut Mutations, facts: &Facts, section: &Section, rows: impl IntoIterator<Item = (Bytes, Bytes)>) {
+    let (stamp, mut generation) = (out.mint.stamp, None);
+    for (name, payload) in rows {
+        let life = *generation.get_or_insert_with(|| generation_for_addition(out, facts, None));
+        out.put(section.path(&name), facts.object, Put::Field { stamp, life, payload });
+    }
+}
+
+fn put_head(out: &mut Mutations, facts: &Facts, head: Head) {
+    put(out, facts, &Section::HEAD, [(Bytes::new(), head.encode())]);
+}
+
+/// Removes entries, and returns their number. The new `head` comes first, because anti-entropy may deliver a write in parts.
+fn remove(out: &mut Mutations, facts: &Facts, names: &[Bytes], head: Option<Head>) -> Reply {
+    if let Some(head) = head.filter(|_| facts.planted != InjectedBug::StreamHeadsUnwritten) {
+        put_head(out, facts, head);
+    }
+    out.remove(names.iter().map(|name| Section::ENTRIES.path(name)).collect(), facts.object);
+    Reply::Integer(names.len() as i64)
+}
