@@ -267,7 +267,7 @@ injected_bugs! {
     RepliesLeftBehind = 194, "replies_left_behind": "a log page carries the reply that is stored with an operation ID";
     ExceptionsAcknowledged = 191, "exceptions_acknowledged": "a shared acknowledgement covers only writes with nothing to report";
     SentRoundsJoined = 187, "sent_rounds_joined": "a request uses only a question that was sent after its arrival";
-    RemovalsOvertakeCopies = 470, "removals_overtake_copies":
+    RemovalsOvertakeCopies = 613, "removals_overtake_copies":
         "a script sends the removal of moved data only after the copy has met its level";
     RollbacksKeepDots = 132, "rollbacks_keep_dots": "a bundle that is rolled back leaves no dot";
     OwnersNotProbed = 133, "owners_not_probed": "a bundle goes only to an owner that was just heard";

@@ -23,6 +23,9 @@ LPUSH           1         9      1        9          120
 LPOP            1         9      3       12          140
 MULTI           1         9      0        6          140
 EVAL            1         9      0        3          120
+XADD            1         9      1       12          140
+XRANGE          1         2      1        0          430
+XREADGROUP      1         9      9       30          380
 ";
 
 /// The number of clients whose commands share a batch.
@@ -30,13 +33,17 @@ const BATCH: usize = 50;
 /// Each client repeats its command. The first rounds warm the caches, and a figure is the median of the others.
 const WARM_UP_ROUNDS: usize = 2;
 const MEASURED_ROUNDS: usize = 5;
+/// The most commands on one key that fit into one exchange.
+const PRELOAD_COMMANDS: usize = 20;
 const LIMITER: &str = "local n = redis.call('INCR', KEYS[1]) \
     if n == 1 then redis.call('EXPIRE', KEYS[1], ARGV[1]) end return n";
 
+const ANY_ID: &str = "a stream ID";
+
 /// One case of `tidewater-bench compare-commands`, in RESP.
 struct Case {
-    /// Stores the data before the first round.
-    preload: String,
+    /// The commands that store the data before the first round.
+    preload: Vec<String>,
     input: String,
     output: String,
 }
@@ -51,6 +58,10 @@ impl Case {
         let mget = format!("MGET {}", words(10, |at| format!("{{{key}}}:{at}")));
         let rpush = format!("RPUSH {key} {}", words(100, |_| value.clone()));
         let zadd = format!("ZADD {key} {}", words(100, |at| format!("{at} {}", member(at))));
+        let xadds: String =
+            (1..=100).flat_map(|at| [format!("XADD {key} {at}-0 field {value}"), "\n".into()]).collect();
+        let group = format!("{xadds}XGROUP CREATE {key} group 0");
+        let entry = |at: usize| format!("*2\r\n{}{}", bulk(&format!("{at}-0")), array(&["field", value.as_str()]));
         let (preload, input, output) = match name {
             "GET" => (set.as_str(), encode(&format!("GET {key}")), bulk(&value)),
             "MGET" => (mset.as_str(), encode(&mget), array(&[value.as_str(); 10])),
@@ -67,10 +78,28 @@ impl Case {
                 format!("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:{round}\r\n:1\r\n"),
             ),
             "EVAL" => ("", array(&["EVAL", LIMITER, "1", key, "86400"]), format!(":{round}\r\n")),
+            "XADD" => ("", encode(&format!("XADD {key} * field {value}")), ANY_ID.to_string()),
+            "XRANGE" => (
+                xadds.as_str(),
+                encode(&format!("XRANGE {key} - + COUNT 100")),
+                format!("*100\r\n{}", (1..=100).map(entry).collect::<String>()),
+            ),
+            "XREADGROUP" => (
+                group.as_str(),
+                encode(&format!("XREADGROUP GROUP group consumer COUNT 1 STREAMS {key} >")),
+                format!("*1\r\n*2\r\n{}*1\r\n{}", bulk(key), entry(round)),
+            ),
             _ => panic!("the table has a row for {name}, which is not a case"),
         };
-        Self { preload: encode(preload), input, output }
+        Self { preload: preload.lines().map(encode).collect(), input, output }
     }
+}
+
+/// Replaces a reply that is a stream ID, which depends on the clock.
+fn mask_id(output: String) -> String {
+    let id = output.lines().nth(1).filter(|id| output == bulk(id)).and_then(|id| id.split_once('-'));
+    let is_id = id.is_some_and(|(ms, sequence)| ms.parse::<u64>().is_ok() && sequence.parse::<u64>().is_ok());
+    if is_id { ANY_ID.to_string() } else { output }
 }
 
 fn words(count: usize, word: impl Fn(usize) -> String) -> String {
@@ -96,13 +125,19 @@ fn measure(cluster: &mut Cluster, name: &str, clients: usize, rank: usize) -> Co
     let candidates = (0..u32::MAX).map(|number| format!("{name}:{clients}:{number:012}"));
     let keys: Vec<String> = candidates.filter(|key| cluster.rank(key) == Some(rank)).take(clients).collect();
     let mut connections: Vec<_> = keys.iter().map(|_| cluster.connect()).collect();
-    let preloads: Vec<String> = keys.iter().map(|key| Case::new(name, key, 1).preload).collect();
-    cluster.exchange(&mut connections, &preloads);
+    let preloads: Vec<Vec<String>> = keys.iter().map(|key| Case::new(name, key, 1).preload).collect();
+    let count = preloads[0].len();
+    for first in (0..=count).step_by(PRELOAD_COMMANDS) {
+        let inputs: Vec<String> =
+            preloads.iter().map(|all| all[first..count.min(first + PRELOAD_COMMANDS)].concat()).collect();
+        cluster.exchange(&mut connections, &inputs);
+    }
     let mut rounds = Vec::new();
     for round in 1..=WARM_UP_ROUNDS + MEASURED_ROUNDS {
         let cases = keys.iter().map(|key| Case::new(name, key, round));
         let (inputs, expected): (Vec<_>, Vec<_>) = cases.map(|case| (case.input, case.output)).unzip();
         let (outputs, counts) = cluster.exchange(&mut connections, &inputs);
+        let outputs: Vec<String> = outputs.into_iter().map(mask_id).collect();
         assert_eq!(outputs, expected, "{name} in round {round}, at owner {rank}");
         rounds.push(counts);
     }
@@ -150,7 +185,7 @@ fn commands_meet_their_budgets() {
     for row in BUDGETS.trim().lines().skip(1) {
         let (name, cells) = row.split_once(' ').unwrap();
         let budgets: Vec<usize> = cells.split_whitespace().map(|cell| cell.parse().unwrap()).collect();
-        print!("{name:7}");
+        print!("{name:10}");
         for (column, figure, limit) in measure_row(&mut cluster, name, budgets.try_into().unwrap()) {
             print!("  {column} {figure}/{limit}");
             if figure > limit {
