@@ -14,6 +14,7 @@
 //!  copy         RENAME, COPY, MOVE, SMOVE and SETRANGE
 //!  databases    SELECT, flushes and key counts
 //!  pubsub       publish/subscribe
+//!  notifications  keyspace events
 //!  units        transactions and scripts; unit_options has every option with every command
 //!  serial       serial commands, transactions and scripts; policies
 //!  sessions     session tokens and bounded staleness
@@ -48,6 +49,7 @@ mod harness;
 mod keys;
 mod lists;
 mod manual;
+mod notifications;
 mod pipelines;
 mod pubsub;
 mod replies;

@@ -104,9 +104,10 @@ impl Shard {
         }
         let pause_us = if self.replica.reminders.has_due(until_ms) { BUSY_PAUSE_US } else { PAUSE_US };
         expiries.due_us = Some(now.mono_us + pause_us);
-        let read =
-            if self.options.planted == InjectedBug::ExpiriesUnconfirmed { Level::Count(1) } else { Level::Quorum };
-        let consistency = Consistency { read, owners_only: true, ..Consistency::default() };
+        if self.options.planted == InjectedBug::ExpiriesUnconfirmed {
+            out.notices.extend(expired.drain(..).map(|(key, _)| Notice { key, event: "expired" }));
+        }
+        let consistency = Consistency { read: Level::Quorum, owners_only: true, ..Consistency::default() };
         for (key, at_ms) in expired {
             let (ticket, request) =
                 (self.tickets.issue(), Request { consistency, ..Request::new(key.clone(), Op::Kind) });

@@ -542,3 +542,13 @@ fn a_verdict_that_one_cut_link_loses_arrives_through_a_relay() {
     }
     assert!(cluster.now.wall_ms - began_ms <= 150);
 }
+
+#[test]
+fn only_a_bundle_that_is_kept_has_keyspace_events() {
+    let mut cluster = Cluster::new().notifying("EA");
+    for (second_key, events) in [("in another slot", ""), (NEAR, "append sadd")] {
+        let bundle = cluster.bundle_of(cluster.probed(), vec![("k", append()), (second_key, add("m"))]);
+        cluster.act_and_wait("k", bundle).unwrap();
+        assert_eq!(cluster.take_notices(), events);
+    }
+}

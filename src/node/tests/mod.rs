@@ -24,6 +24,7 @@ mod lists;
 mod lost_ids;
 mod lower_level;
 mod missed_strings;
+mod notifications;
 mod progress;
 mod rare_bugs;
 mod read_one;
@@ -191,6 +192,8 @@ struct Cluster {
     requests: u64,
     answers: BTreeMap<RequestTicket, (Response, Proof)>,
     pages: Vec<ScanPage>,
+    /// The keyspace events of all nodes.
+    notices: Vec<&'static str>,
     /// The errors of scans, if the test expects any.
     scan_errors: Option<Vec<String>>,
 }
@@ -254,6 +257,7 @@ impl Cluster {
             requests: 0,
             answers: BTreeMap::new(),
             pages: Vec::new(),
+            notices: Vec::new(),
             scan_errors: None,
         };
         cluster.nodes = view
@@ -333,6 +337,7 @@ impl Cluster {
             let (at_us, outcome) = (self.now.mono_us + *job_us, job.run(&mut **staging, &mut || true));
             self.schedule(at_us, node, outcome.map(|outcome| Event::Job(Box::new(outcome))));
         }
+        self.notices.extend(out.notices.iter().map(|notice| notice.event));
         for ClientReply { ticket, response, proof } in out.replies {
             self.answers.insert(ticket, (response, *proof.unwrap_or_default()));
         }

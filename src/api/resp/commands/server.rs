@@ -36,7 +36,7 @@ pub const COMMANDS: &[Command] = &[
     plain("time", 1, LOADING | STALE | FAST, "server", "Get the node's time", time),
     plain("lolwut", -1, READ | FAST, "server", "Show the version", lolwut),
     plain("command", -1, LOADING | STALE, "server", "Describe the commands", command),
-    plain("config", -2, LOADING | STALE, "server", "Read settings, and change those of the logs", config),
+    plain("config", -2, LOADING | STALE, "server", "Read settings, and change those of logs and notifications", config),
 ];
 
 const FREE: Flags = NOSCRIPT | LOADING | STALE | FAST | NO_AUTH;
