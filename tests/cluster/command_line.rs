@@ -60,7 +60,7 @@ async fn keys_and_sorted_sets_handle_pages_databases_and_bad_input() {
     {
         assert_eq!(cluster.operate(line).await.expect(0).out.lines().count(), count, "{line}");
     }
-    for wrong in ["zadd z 1 b 2", "zadd z b 1", "zadd z nan b", "zrange z --min low", "keys --type stream"] {
+    for wrong in ["zadd z 1 b 2", "zadd z b 1", "zadd z nan b", "zrange z --min low", "keys --type graph"] {
         cluster.operate(&format!("{wrong} --db 3")).await.expect(2);
     }
     assert_eq!(cluster.operate("zcard z --db 3").await.expect(0).out, "1\n");

@@ -8,6 +8,7 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
 use crate::common::{Cluster, Resp, WAIT_MAX, free_ports, output_of, run_test, told, until};
+use crate::stream_copies;
 
 const LONGEST: Duration = Duration::from_secs(180);
 
@@ -78,7 +79,8 @@ fn every_type_is_copied_with_its_ttl_and_the_rest_is_listed() {
             &format!("PFADD many {}", words(5_000, |at| format!("e{at}"))),
             &format!("RPUSH list {}", words(2_000, |at| (at % 300).to_string())),
             "EXPIRE list 2000",
-            "XADD stream * a 1",
+            "XGROUP CREATE empty g $ MKSTREAM",
+            "EXPIRE empty 2000",
             "SELECT 3",
             "SET text three",
             "SELECT 17",
@@ -90,7 +92,8 @@ fn every_type_is_copied_with_its_ttl_and_the_rest_is_listed() {
         source.ask(&[b"SET", b"\xff\r\n", b"binary key"]).await;
         source.ask(&[b"SET", b"huge", &vec![b'x'; 9 << 20]]).await;
         target.line("SADD hash stale").await;
-        target.line("SET stream kept").await;
+        stream_copies::fill(&mut source, "stream").await;
+        target.run_all(&["SET stream stale", "SET huge kept"]).await;
         target.line("RPUSH list stale").await;
 
         let wrong = cluster.operate(&format!("import --from redis://:guess@{}", redis.address)).await.expect(1);
@@ -99,9 +102,9 @@ fn every_type_is_copied_with_its_ttl_and_the_rest_is_listed() {
         told(&refused.err, &["names a Tidewater node"]);
         let line = format!("import --from redis://:secret@{} --output json", redis.address);
         let report = cluster.operate(&line).await.expect(1).json();
-        assert_eq!((report["copied"].as_u64(), report["not_taken"].as_u64()), (Some(10), Some(3)), "{report}");
+        assert_eq!((report["copied"].as_u64(), report["not_taken"].as_u64()), (Some(12), Some(2)), "{report}");
         let list = std::fs::read_to_string(cluster.path().join(report["list"].as_str().unwrap())).unwrap();
-        for key in ["stream", "huge", "beyond"] {
+        for key in ["huge", "beyond"] {
             assert!(list.contains(&format!(r#""key":"{key}""#)), "{list}");
         }
 
@@ -126,7 +129,9 @@ fn every_type_is_copied_with_its_ttl_and_the_rest_is_listed() {
             assert_eq!(target.line(line).await, source.line(line).await, "{line}");
         }
         assert!(target.ask(&[b"GET", b"\xff\r\n"]).await.contains("binary key"));
-        assert!(target.line("GET stream").await.contains("kept"));
+        assert!(target.line("GET huge").await.contains("kept"));
+        stream_copies::check(&mut target, "stream").await;
+        assert!((1_800..=2_000).contains(&number(&target.line("TTL empty").await)));
         assert!((800..=1_000).contains(&number(&target.line("TTL text").await)));
         assert!((1_800..=2_000).contains(&number(&target.line("TTL set").await)));
         assert!((1_800..=2_000).contains(&number(&target.line("TTL list").await)));
@@ -212,13 +217,15 @@ fn a_client_certificate_is_presented_to_redis() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_without_lists_keeps_its_own_key() {
+async fn a_cluster_without_lists_and_streams_keeps_its_own_keys() {
     let cluster = Cluster::start_unfinalized(1).await;
     let redis = Redis::start(cluster.path(), &[]).await;
-    redis.connect().await.line("RPUSH queue a").await;
+    redis.connect().await.run_all(&["RPUSH queue a", "XADD events * f v"]).await;
+    cluster.operate("put events kept").await.expect(0);
     cluster.operate("put queue kept").await.expect(0);
     let refused = cluster.operate(&format!("import --from redis://{}", redis.address)).await.expect(1);
-    told(&refused.err, &["lists need cluster version 7"]);
+    told(&refused.err, &["lists need cluster version 7", "streams need cluster version 9"]);
+    assert_eq!(cluster.resp(1).await.line("GET events").await, "kept");
     assert_eq!(cluster.resp(1).await.line("GET queue").await, "kept");
 }
 

@@ -61,5 +61,6 @@ mod serial_restarts;
 mod small_disks;
 mod sole_member;
 mod sorted_sets;
+mod stream_copies;
 mod traces;
 mod transfer;
