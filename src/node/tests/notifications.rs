@@ -49,7 +49,7 @@ fn a_change_has_one_event_whichever_node_receives_it() {
 fn an_event_waits_for_the_write_level_and_a_retry_repeats_none() {
     // The longer delay turns a light write into an ordinary one.
     for delay_us in [30_000, 70_000] {
-        let mut cluster = Cluster { delay_us, ..Cluster::of(&["a", "b", "c"], 1).notifying("EA") };
+        let mut cluster = Cluster { delay_us, remember: true, ..Cluster::of(&["a", "b", "c"], 1).notifying("EA") };
         let request = cluster.request("k", put("v"), Consistency::default());
         let ticket = cluster.submit(0, request.clone(), Terms::default());
         assert_eq!(cluster.take_notices(), "");
