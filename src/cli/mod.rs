@@ -14,6 +14,7 @@ mod aliases;
 pub mod args;
 mod backup;
 pub mod bench;
+mod changes;
 pub mod completions;
 pub mod config;
 pub mod connect;
@@ -98,6 +99,7 @@ pub fn main() -> ExitCode {
             wait(lists::run(parsed(&matches), database(), TermsArgs::of(&matches)))
         }
         Some(("keys", args)) => wait(key_list::run(parsed(args), database())),
+        Some(("changes", args)) => wait(changes::run(parsed(args), database())),
         Some(("user", args)) => wait(users::run(parsed(args))),
         Some(("policy", args)) => wait(policy::run(parsed(args))),
         Some(("doctor", args)) => wait(doctor::run(parsed(args))),

@@ -415,8 +415,10 @@ impl Link {
         let age_us = (built - self.shared.created).as_micros() as u64;
         let id = transit::ticket(number, age_us / 1_000 + skipped_ms);
         let outgoing: Outgoing = build_message(id).into();
-        let expires_after = match &outgoing.message {
-            ClientMessage::Request { request, .. } => Duration::from_micros(request.timeout_us),
+        let expires_after = match &outgoing {
+            Outgoing::Message { message: ClientMessage::Request { request, .. }, .. } => {
+                Duration::from_micros(request.timeout_us)
+            }
             _ => Duration::ZERO,
         };
         let Some(frame) = outgoing.encode(self.wire.version()) else { return Ok(Received::not_finalized(id)) };

@@ -9,11 +9,13 @@ use crate::data::terms::{Proof, TermsError};
 use crate::ring::record::{OUTCOMES_VERSION, PROVENANCE_VERSION, SNAPSHOTS_VERSION};
 use crate::wire::client::{ClientMessage, ClientMessageV7, ClientTerms, Fitness, ServerMessage, ServerMessageV7};
 use crate::wire::codec::{self, DecodeError};
+use crate::wire::feed::Query;
 
 /// A message for a node. A request with terms, even the default ones, asks for a proof.
-pub(crate) struct Outgoing {
-    pub message: ClientMessage,
-    pub terms: Option<ClientTerms>,
+#[allow(clippy::large_enum_variant, reason = "the value is never stored")]
+pub(crate) enum Outgoing {
+    Message { message: ClientMessage, terms: Option<ClientTerms> },
+    Changes { ticket: u64, query: Query },
 }
 
 /// A node's reply.
@@ -28,7 +30,7 @@ pub(crate) struct Received {
 
 impl From<ClientMessage> for Outgoing {
     fn from(message: ClientMessage) -> Self {
-        Self { message, terms: None }
+        Self::Message { message, terms: None }
     }
 }
 
@@ -36,13 +38,20 @@ impl Outgoing {
     /// Returns the frame, or `None` if the request needs a guarantee that the node's release does not have.
     ///
     /// A node below protocol `version` 8 has no policies with levels and no fallback level, so it runs the request as it is.
-    pub fn encode(mut self, version: u16) -> Option<Bytes> {
-        if let ClientMessage::Request { request, .. } = &mut self.message
+    pub fn encode(self, version: u16) -> Option<Bytes> {
+        let (mut message, terms) = match self {
+            Self::Message { message, terms } => (message, terms),
+            Self::Changes { .. } if version < PROVENANCE_VERSION => return None,
+            Self::Changes { ticket, query } => {
+                return Some(codec::encode_v7(&ClientMessageV7::Changes { ticket, query }));
+            }
+        };
+        if let ClientMessage::Request { request, .. } = &mut message
             && version < PROVENANCE_VERSION
         {
             request.take_unknown_attempt();
         }
-        match (self.message, self.terms) {
+        match (message, terms) {
             (ClientMessage::Request { ticket, request }, Some(terms @ ClientTerms { own: Some(own), .. }))
                 if version >= OUTCOMES_VERSION =>
             {
@@ -122,7 +131,7 @@ mod tests {
     #[test]
     fn an_earlier_release_gets_the_released_message_or_none() {
         let message = ClientMessage::Request { ticket: 1, request: Request::new(Key::new("k"), Op::Get) };
-        let encode = |terms| Outgoing { message: message.clone(), terms: Some(terms) }.encode(6);
+        let encode = |terms| Outgoing::Message { message: message.clone(), terms: Some(terms) }.encode(6);
         let none = ClientTerms::default;
         assert_eq!(encode(ClientTerms { serial: Some(false), ..none() }), Some(codec::encode(&message)));
         assert_eq!(encode(ClientTerms { serial: Some(true), ..none() }), None);

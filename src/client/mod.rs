@@ -40,6 +40,7 @@ mod answer;
 mod calls;
 mod direct;
 mod error;
+mod feed;
 mod lease;
 mod link;
 mod lists;
@@ -67,6 +68,7 @@ pub use answer::{Answer, ListPage, Page, Siblings};
 use calls::Calls;
 pub use error::ClientError;
 use error::{refused, unexpected};
+pub use feed::Feed;
 pub use options::ClientOptions;
 pub use proof::{ProofError, Proving, WithProof};
 
@@ -87,6 +89,7 @@ use crate::net::tls::PeerIdentity;
 use crate::ring::layout::{Layout, Member};
 use crate::wire::client::{ClientMessage, ServerMessage};
 use crate::wire::fault::{FaultOrder, FaultStatus};
+pub use crate::wire::feed::Changes;
 use crate::wire::message::PAGE_PLACES;
 use crate::wire::status::{KeyStatus, NodeStatus};
 
@@ -621,7 +624,7 @@ impl Client {
         key: impl AsRef<[u8]>,
     ) -> Result<(KeyLocation, Option<Arc<KeyPolicy>>), ClientError> {
         let key = self.key(copy(key));
-        let build_message = |ticket| messages::Outgoing {
+        let build_message = |ticket| messages::Outgoing::Message {
             message: ClientMessage::Where { ticket, key: key.clone() },
             terms: Some(Default::default()),
         };

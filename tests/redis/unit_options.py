@@ -96,7 +96,7 @@ READS, WRITES = ([f"{name} {rest}" for names, rest in of.items() for name in nam
 SERIAL_ONLY = ["MSETNX @new 1", "SET @text 2 IFEQ 1"]
 BLOCKING = "B[LRZ]"
 WITHOUT_ID = rf"{BLOCKING}|BITFIELD|SETBIT|SETRANGE|L?MOVE|RPOPLPUSH|RENAME|Z\w+STORE"
-SCANS = ["SCAN 0", "KEYS none", "DBSIZE", "RANDOMKEY", "FLUSHDB", "FLUSHALL"]
+SCANS = ["SCAN 0", "KEYS none", "DBSIZE", "RANDOMKEY", "FLUSHDB", "FLUSHALL", "TW.CHANGES 0"]
 OTHER_EFFECTS = ["PUBLISH a b", "SPUBLISH a b", "SCRIPT LOAD return", "SCRIPT FLUSH", "ACL SETUSER a", "ACL DELUSER a"]
 SCRIPT = "EVAL return(redis.call(unpack(ARGV))) 1 @new"
 # The places for the prefix `{0}` of the command `{1}`.

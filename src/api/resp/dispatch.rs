@@ -132,7 +132,7 @@ impl Resolved {
 
     /// Returns true for `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY`.
     pub(super) fn lists_keys(&self) -> bool {
-        self.command.barrier && self.command.has(READ) && !self.uses_keys()
+        self.command.barrier && self.command.has(READ) && !self.uses_keys() && self.name() != "tw.changes"
     }
 
     /// Returns the error of a conditional write that exists only as a serial command.

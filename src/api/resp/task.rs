@@ -16,6 +16,7 @@ use super::pubsub::{self, Change};
 use super::scripts::CacheCommand;
 use crate::data::id::Namespace;
 pub(super) use crate::node::flush::FlushMode;
+use crate::wire::feed::Query;
 
 pub(super) enum Task {
     Plan(Plan),
@@ -42,6 +43,8 @@ pub(super) enum Task {
     },
     /// Deletes the keys of a database, or of all databases.
     Flush((Option<Namespace>, FlushMode)),
+    /// Reads the change feed. The connection sets the timeout.
+    Changes(Box<Query>),
     /// A login, or a change to users.
     Deferred(Deferred),
 }

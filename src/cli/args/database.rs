@@ -18,7 +18,7 @@ pub(super) fn add_flags(command: Command) -> Command {
         let help = match subcommand.get_name() {
             "import" => "Database for files, and for records that name none: 0 to 15 [default: 0]",
             "export" => "Export only this database: 0 to 15 [default: all]",
-            "keys" => "Database to list: 0 to 15 [default: 0]",
+            "keys" | "changes" => "Database to list: 0 to 15 [default: 0]",
             name if takes_a_key(name) => "Database of the key, as in Redis's SELECT: 0 to 15 [default: 0]",
             _ => return subcommand,
         };

@@ -1,6 +1,7 @@
 //! The clap definitions and help texts of all subcommands.
 
 pub(super) mod backup;
+pub(super) mod changes;
 pub(super) mod database;
 pub(super) mod doctor;
 pub mod faults;
@@ -377,7 +378,7 @@ pub(super) fn command() -> Command {
     let released = Cli::command();
     let about = released.get_about().cloned().unwrap_or_default();
     let command = sorted_sets::SortedVerb::augment_subcommands(released).subcommand(key_list::command());
-    let command = lists::ListVerb::augment_subcommands(command);
+    let command = lists::ListVerb::augment_subcommands(command).subcommand(changes::command());
     // Deriving from a type also copies its doc comment into the help text.
     let command = layout::ClusterVerb::augment_subcommands(backup::BackupVerb::augment_subcommands(command))
         .about(about)

@@ -21,19 +21,22 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::error::{ClientError, unexpected};
+use super::error::{ClientError, refused, unexpected};
 use super::link::{Transport, WaitLimits};
 use super::messages::{Outgoing, Received};
 use super::options::ClientOptions;
 use super::pool::{Pool, PoolOptions};
 use super::routing::RetryBudget;
 use crate::data::consistency::Receipt;
+use crate::data::failure::{Failure, Feature};
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Op, Outcome, Reply, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::data::rerun::Rerun;
 use crate::data::terms::Proof;
 use crate::net::{entropy, task};
+use crate::wire::carriers::scan::feed_result;
 use crate::wire::client::{ClientMessage, ClientTerms, ServerMessage};
+use crate::wire::feed::{Changes, Query};
 use attempt::FailedAttempt;
 use layout::{ClusterMap, Subject, ask_seeds, refresh_while_idle};
 use retries::Attempts;
@@ -133,7 +136,7 @@ impl Calls {
             let mut answered = tries
                 .ask(Subject::Key(&key), |ticket, left| {
                     asked.timeout_us = u64::try_from(left.as_micros()).unwrap_or(u64::MAX);
-                    Outgoing {
+                    Outgoing::Message {
                         message: ClientMessage::Request { ticket, request: asked.clone() },
                         terms: terms.cloned(),
                     }
@@ -189,6 +192,31 @@ impl Calls {
                 Ok(ServerMessage::ScanPage { page: Err(error), .. }) => {
                     FailedAttempt::refused(error, Receipt::default())
                 }
+                Ok(other) => return Err(unexpected("a page", &other)),
+                Err(failure) => failure,
+            };
+            tries.handle_failure(failure, None).await?;
+        }
+    }
+
+    /// Fetches one page of the change feed, with about `timeout` for each of three nodes.
+    pub async fn changes(self: &Arc<Self>, query: &Query, timeout: Duration) -> Result<Changes, ClientError> {
+        let mut tries = Attempts::begin(self, timeout.saturating_mul(3), false);
+        tries.patience = Some(timeout);
+        loop {
+            let answered = tries
+                .ask(Subject::Nothing, |ticket, left| {
+                    let timeout_us = u64::try_from(left.as_micros()).unwrap_or(u64::MAX);
+                    Outgoing::Changes { ticket, query: Query { timeout_us, ..query.clone() } }
+                })
+                .await;
+            let failure = match answered.map(|reply| reply.message) {
+                Ok(ServerMessage::ScanPage { page: Ok(page), .. }) => return feed_result(&page).map_err(refused),
+                Ok(ServerMessage::ScanPage { page: Err(error), .. }) => {
+                    FailedAttempt::refused(error, Receipt::default())
+                }
+                // The link answers in this form for a node of an earlier release.
+                Ok(ServerMessage::Response { .. }) => return Err(refused(Failure::NotFinalized(Feature::Feed).into())),
                 Ok(other) => return Err(unexpected("a page", &other)),
                 Err(failure) => failure,
             };

@@ -43,6 +43,8 @@ pub(super) struct Attempts<'a> {
     mutation: bool,
     /// True for a write that may be repeated after an attempt with an unknown outcome.
     pub may_lease: bool,
+    /// The time for the first attempt of a read that takes several rounds, and whose node is therefore not stuck if it is slow.
+    pub patience: Option<Duration>,
     failures: BTreeMap<NodeId, u32>,
     spread: u64,
     pub attempts: u32,
@@ -78,6 +80,7 @@ impl<'a> Attempts<'a> {
             timeout,
             mutation,
             may_lease: false,
+            patience: None,
             failures: BTreeMap::new(),
             spread: entropy::random_u64(),
             attempts: 0,
@@ -112,10 +115,10 @@ impl<'a> Attempts<'a> {
         };
         let member = &map.layout.members[chosen];
         let others = routing::others_to_try(&hops, Some(chosen));
-        let first = self.calls.options.first_try_timeout;
+        let first = self.patience.unwrap_or(self.calls.options.first_try_timeout);
         let longest = routing::allowance(self.attempts, first, self.payload_bytes, self.left(), others);
         let failover = match self.mutation {
-            false if others > 0 => Failover::AnyTime,
+            false if others > 0 && self.patience.is_none() => Failover::AnyTime,
             // A retry has no lease, so that a write that needs longer than a lease still succeeds.
             true if others > 0 && self.may_lease && self.attempts == 0 => Failover::AfterLease,
             _ => Failover::Never,

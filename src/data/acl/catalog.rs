@@ -85,7 +85,7 @@ const ROWS: &[(Base, &str, &str)] = &[
     (WRITE, "keyspace slow", "del rename copy"),
     (WRITE, "keyspace fast", "unlink expire pexpire expireat pexpireat persist renamenx move"),
     (READ, "keyspace fast", "exists touch type ttl pttl expiretime pexpiretime dbsize"),
-    (READ, "keyspace slow", "object|* object|encoding scan randomkey"),
+    (READ, "keyspace slow", "object|* object|encoding scan randomkey tw.changes"),
     (READ, "keyspace slow dangerous", "keys"),
     (READ, "fast", "lolwut tw.get tw.where"),
     (WRITE, "fast", "tw.flag tw.put"),

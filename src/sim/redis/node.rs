@@ -27,6 +27,7 @@ use crate::host::wakeups::{Place, Wakeups};
 use crate::node::coordinator::AWAITED_US;
 use crate::node::coordinator::unit::bundle::Interpreter;
 use crate::node::effects::ClientReply;
+use crate::node::feed::Round;
 use crate::node::flush::FlushOrder;
 use crate::node::flush::barrier::Barrier;
 use crate::node::health::HealthBoard;
@@ -76,6 +77,7 @@ impl Frontend {
             calls: Vec::new(),
             rounds: Vec::new(),
             flushes: Vec::new(),
+            feeds: Vec::new(),
             has_left: false,
         };
         Self {
@@ -169,6 +171,9 @@ impl Frontend {
         for (order, reply) in state.flushes.drain(..) {
             self.rounds.push((world.submit_flush(self.at, &order), reply));
         }
+        for (round, reply) in state.feeds.drain(..) {
+            self.rounds.push((world.submit_feed(self.at, &round), reply));
+        }
         state.queued.extend(state.calls.drain(..).flatten().map(Queued::of_part));
         for Queued { request, terms, reply, sole } in state.queued.drain(..) {
             let written = (!request.op.is_read() && !request.op.only_removes()).then(|| key_hash(&request.key));
@@ -224,6 +229,7 @@ struct State {
     calls: Vec<Vec<(Request, Part)>>,
     rounds: Vec<(Vec<ScanRequest>, oneshot::Sender<Pages>)>,
     flushes: Vec<(Arc<FlushOrder>, oneshot::Sender<Pages>)>,
+    feeds: Vec<(Arc<Round>, oneshot::Sender<Pages>)>,
     /// True if a client has disconnected with requests in flight.
     has_left: bool,
 }
@@ -270,6 +276,12 @@ impl Member for Node {
     fn flush(&self, order: Arc<FlushOrder>) -> BoxFuture<'_, Pages> {
         let (reply, pages) = oneshot::channel();
         lock(&self.0.state).flushes.push((order, reply));
+        Box::pin(async { pages.await.expect("a frontend outlives its tasks") })
+    }
+
+    fn feed(&self, round: Arc<Round>) -> BoxFuture<'_, Pages> {
+        let (reply, pages) = oneshot::channel();
+        lock(&self.0.state).feeds.push((round, reply));
         Box::pin(async { pages.await.expect("a frontend outlives its tasks") })
     }
 

@@ -164,7 +164,7 @@ impl World {
                 }
                 return;
             }
-            Input::Peer(_) | Input::Left(_) | Input::Job(_) | Input::Flush { .. } => {
+            Input::Peer(_) | Input::Left(_) | Input::Job(_) | Input::Feed { .. } | Input::Flush { .. } => {
                 unreachable!("these inputs have their own events")
             }
         };

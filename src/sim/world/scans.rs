@@ -9,6 +9,7 @@ use crate::data::id::{Namespace, Partition};
 use crate::data::op::{RequestError, ScanPage, ScanRequest};
 use crate::data::path::key_hash;
 use crate::node::event::Event as Input;
+use crate::node::feed::Round;
 use crate::node::flush::FlushOrder;
 use crate::sim::check::scans;
 use crate::sim::random::Random;
@@ -107,12 +108,22 @@ impl World {
     /// Passes a flush to every lane of node `at`, and returns the tickets of their replies.
     pub(crate) fn submit_flush(&mut self, at: usize, order: &Arc<FlushOrder>) -> Vec<u64> {
         self.trace.line(|| format!("{:>10} frontend {at} orders {order:?}", self.now_us));
+        self.submit_to_lanes(at, |ticket| Input::Flush { ticket, order: order.clone() })
+    }
+
+    /// Like [`World::submit_flush`], for a round of the change feed.
+    pub(crate) fn submit_feed(&mut self, at: usize, round: &Arc<Round>) -> Vec<u64> {
+        self.trace.line(|| format!("{:>10} frontend {at} asks {round:?}", self.now_us));
+        self.submit_to_lanes(at, |ticket| Input::Feed { ticket, round: round.clone() })
+    }
+
+    fn submit_to_lanes(&mut self, at: usize, input: impl Fn(u64) -> Input) -> Vec<u64> {
         let first = self.scans.next;
         for lane in 0..self.nodes[at].lanes.len() {
             let ticket = self.scans.next;
             self.scans.next += 1;
             self.scans.of_frontends.insert(ticket, None);
-            self.nodes[at].lanes[lane].inbox.push_back(Input::Flush { ticket, order: order.clone() });
+            self.nodes[at].lanes[lane].inbox.push_back(input(ticket));
             self.want_batch(at, lane);
         }
         (first..self.scans.next).collect()

@@ -105,6 +105,7 @@ async fn every_route_refuses_a_user_without_the_right() {
     let http = Http::new(&cluster, 1);
     let is_allowed = |user: &str, route: &str| match user {
         "monitor" => route == "GET /v1/cluster",
+        "reader" | "app" if route.ends_with("/v1/changes") => true,
         "reader" => route.starts_with("GET") || route == "POST /v1/batch",
         "app" => ["GET /v1/cluster", "GET /v1/keys", "POST /v1/batch"].contains(&route),
         _ => false,

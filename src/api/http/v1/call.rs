@@ -84,7 +84,8 @@ impl Call {
         let consistency = own.consistency(default);
         let own = if route.handler.is_data_request() { own } else { Choices::exactly(consistency) };
         let terms = CallTerms::parse(route, &query, &head.headers)?;
-        let timeout_ms = query.timeout_ms(api.config.timeout_ms)?;
+        let block_ms = query.number(&query::BLOCK).map_or(0, u64::from);
+        let timeout_ms = query::TIMEOUT_MAX_MS.min(query.timeout_ms(api.config.timeout_ms)? + block_ms);
         let idempotency_key = idempotency_key(&head, route)?;
         let charge = Charge::new(api.memory.clone());
         let value_max = api.config.limits.value_bytes_max;
@@ -259,6 +260,7 @@ fn scope(route: &Route) -> Scope {
     match route.handler {
         Handler::Action(_) | Handler::Batch => Scope::Step,
         Handler::Keys => Scope::Command("scan"),
+        Handler::Changes => Scope::Command(crate::host::feed::COMMAND),
         Handler::Replica | Handler::Cluster | Handler::Faults => Scope::Unnamed,
     }
 }
@@ -271,7 +273,7 @@ fn least_right<'a>(route: &Route, key: &'a [u8], caller: &Caller) -> Action<'a> 
         Handler::Action(_) | Handler::Replica => Action::Read(key),
         Handler::Batch if caller.allows(Action::Use(Category::Write)) => Action::Use(Category::Write),
         Handler::Batch => Action::Use(Category::Read),
-        Handler::Keys => Action::Scan,
+        Handler::Keys | Handler::Changes => Action::Scan,
         Handler::Cluster => Action::Monitor,
         Handler::Faults => Action::Maintain,
     }

@@ -19,6 +19,7 @@ mod batch;
 mod blob;
 mod body;
 mod call;
+mod changes;
 mod cluster;
 mod faults;
 mod guard;
@@ -145,6 +146,7 @@ async fn run(api: Arc<Api>, route: &'static Route, request: Request) -> Result<R
         Handler::Action(resource) => action::respond(&call, parse::action(&call, resource)?).await,
         Handler::Batch => batch::respond(&call).await,
         Handler::Keys => keys::respond(&call).await,
+        Handler::Changes => changes::respond(&call).await,
         Handler::Replica => replica::respond(&call).await,
         Handler::Cluster => cluster::respond(&call).await,
         Handler::Faults => faults::respond(&call).await,

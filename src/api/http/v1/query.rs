@@ -6,6 +6,8 @@ use super::problem::Problem;
 use crate::api::http::url;
 use crate::data::choices::{Choice, Choices};
 use crate::data::id::Namespace;
+use crate::ring::slot::SLOTS;
+use crate::wire::feed::{BLOCK_MS_MAX, COUNT_MAX};
 
 /// The longest timeout of a request.
 pub(super) const TIMEOUT_MAX_MS: u64 = 60_000;
@@ -111,6 +113,20 @@ pub(super) const SCAN_READ: Parameter = parameter(
     "read",
     Values::OneOf(&["one", "quorum"]),
     "With `quorum`, the request fails unless a majority of each partition's owners answer. Default: `one`.",
+);
+pub(super) const FEED_CURSOR: Parameter =
+    parameter("cursor", Values::Text, "The `cursor` of the previous page, or `$` to start now. Default: all keys.");
+pub(super) const PREFIX: Parameter = parameter("prefix", Values::Text, "Lists only the keys with this prefix.");
+pub(super) const SHARD: Parameter =
+    parameter("shard", Values::Range(0, SLOTS as u32 - 1), "The number of this consumer, below `shards`.");
+pub(super) const SHARDS: Parameter =
+    parameter("shards", Values::Range(1, SLOTS as u32), "The number of consumers that share the partitions.");
+pub(super) const COUNT: Parameter =
+    parameter("count", Values::Range(1, COUNT_MAX), "The size of the page. Default: 1000.");
+pub(super) const BLOCK: Parameter = parameter(
+    "block",
+    Values::Range(0, BLOCK_MS_MAX as u32),
+    "The milliseconds to wait for a change, on top of `timeout`.",
 );
 pub(super) const RING: Parameter = parameter("ring", YES_OR_NO, "With `yes`, lists the owners of every partition.");
 

@@ -5,7 +5,10 @@ use axum::routing::MethodFilter;
 use utoipa::ToSchema;
 use utoipa::openapi::{Ref, RefOr, Schema};
 
-use super::query::{DB, DURABLE, FALLBACK, MAX_AGE, OWNERS, Parameter, READ, SERIAL, TIMEOUT, VIA, WRITE, ZONES};
+use super::query::{
+    BLOCK, COUNT, DB, DURABLE, FALLBACK, MAX_AGE, OWNERS, PREFIX, Parameter, READ, SERIAL, SHARD, SHARDS, TIMEOUT, VIA,
+    WRITE, ZONES,
+};
 
 /// The named schemas of the OpenAPI document.
 pub(super) type Schemas = Vec<(String, RefOr<Schema>)>;
@@ -56,6 +59,7 @@ pub(super) enum Handler {
     Action(Resource),
     Batch,
     Keys,
+    Changes,
     Replica,
     Cluster,
     Faults,
@@ -116,6 +120,7 @@ impl Route {
                 &[READ, WRITE, DURABLE, ZONES, OWNERS, SERIAL, FALLBACK, DB, TIMEOUT, VIA]
             }
             Handler::Keys | Handler::Replica => &[DB, TIMEOUT, VIA],
+            Handler::Changes => &[PREFIX, SHARD, SHARDS, COUNT, BLOCK, DB, TIMEOUT, VIA],
             Handler::Faults => &[TIMEOUT, VIA],
             Handler::Cluster => &[],
         };

@@ -1,6 +1,7 @@
 //! The table of the API's routes. The router, the check of query parameters and the OpenAPI document are built from it.
 
 use super::batch::{Batch, BatchResults};
+use super::changes::{ChangePage, ChangesAfter};
 use super::cluster::Cluster;
 use super::faults::{Fault, FaultResult};
 use super::keys::KeyPage;
@@ -13,8 +14,8 @@ use super::parse::{
     CounterChange, FlagChange, HashChange, ListChange, SetChange, SiblingsChange, SortedSetChange, TtlChange,
 };
 use super::query::{
-    CURSOR, FIELD, IF_ABSENT, IF_EQUAL, LENGTH, LIMIT, MATCH, MAX, MAX_AGE, MEMBER, MIN, OFFSET, REVERSE, RING,
-    SCAN_READ, TTL, TYPE,
+    CURSOR, FEED_CURSOR, FIELD, IF_ABSENT, IF_EQUAL, LENGTH, LIMIT, MATCH, MAX, MAX_AGE, MEMBER, MIN, OFFSET, REVERSE,
+    RING, SCAN_READ, TTL, TYPE,
 };
 use super::replica::Replica;
 use super::route::{Handler, Input, Resource, Route, Verb, schema};
@@ -84,6 +85,12 @@ pub(super) const ROUTES: &[Route] = {
         Route::new(Get, "/v1/keys", "listKeys", "List a page of keys", Handler::Keys)
             .with(&[MATCH, TYPE, CURSOR, LIMIT, SCAN_READ])
             .returns(schema::<KeyPage>),
+        Route::new(Get, "/v1/changes", "getChanges", "List the keys that have changed", Handler::Changes)
+            .with(&[FEED_CURSOR])
+            .returns(schema::<ChangePage>),
+        Route::new(Post, "/v1/changes", "postChanges", "List changed keys after a long cursor", Handler::Changes)
+            .takes(Json(schema::<ChangesAfter>))
+            .returns(schema::<ChangePage>),
         Route::new(Get, "/v1/replica/{key}", "getReplica", "Show one node's own copy of a key", Handler::Replica)
             .returns(schema::<Replica>),
         Route::new(Get, "/v1/cluster", "getCluster", "Show the layout and every member's status", Handler::Cluster)

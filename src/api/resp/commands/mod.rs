@@ -11,6 +11,7 @@ pub mod cluster;
 mod copy;
 pub mod counters;
 mod databases;
+mod feed;
 pub mod hashes;
 mod hyperloglog;
 pub mod info;

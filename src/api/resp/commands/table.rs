@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 
 use super::{
-    acl, bits, client, cluster, copy, counters, databases, hashes, hyperloglog, info, keys, lists, observability, pops,
-    pubsub, refused, scan, scripting, sentinel, server, setrange, sets, sorted_algebra, sorted_sets, strings,
+    acl, bits, client, cluster, copy, counters, databases, feed, hashes, hyperloglog, info, keys, lists, observability,
+    pops, pubsub, refused, scan, scripting, sentinel, server, setrange, sets, sorted_algebra, sorted_sets, strings,
     tidewater, transactions,
 };
 use crate::api::resp::context::{Command, find_in};
@@ -30,6 +30,7 @@ static ALL: LazyLock<Vec<&'static Command>> = LazyLock::new(|| {
         copy::COMMANDS,
         setrange::COMMANDS,
         databases::COMMANDS,
+        feed::COMMANDS,
         pubsub::COMMANDS,
         scan::COMMANDS,
         server::COMMANDS,
@@ -53,6 +54,7 @@ static BUILDERS: LazyLock<Vec<Option<Builder>>> = LazyLock::new(|| {
     let families = [
         pops::TASKS,
         databases::TASKS,
+        feed::TASKS,
         pubsub::TASKS,
         server::TASKS,
         info::TASKS,

@@ -71,6 +71,8 @@ const HELP: &[&str] = &[
     "    Shows which nodes acknowledged this connection's last command, were missing or were repaired.",
     "TW.WHERE key",
     "    Shows a key's slot, partition, owners, fallback nodes (stand-in) and policy.",
+    "TW.CHANGES 0|$|cursor [PREFIX prefix] [SHARD number count] [COUNT count] [BLOCK ms]",
+    "    Returns the next cursor, the changed keys, the slot ranges to reread, and 1 if nothing more is waiting.",
     "TW.HOTKEYS",
     "    Lists the keys that this node's clients request most often.",
     "TW.GET key",

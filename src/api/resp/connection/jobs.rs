@@ -25,8 +25,10 @@ use crate::api::resp::unit::Unit;
 use crate::api::resp::unit::transaction::Dispatched;
 use crate::api::resp::wait::Wait;
 use crate::data::id::Namespace;
+use crate::host::feed;
 use crate::host::runtime;
 use crate::host::telemetry::in_current_scope;
+use crate::wire::feed::{Changes, Query};
 
 /// What the connection does for a command that it has accepted.
 pub(super) enum Action {
@@ -69,6 +71,17 @@ impl Runnable {
             (None, _) => None,
         }
     }
+}
+
+fn changes_frame(Changes { cursor, keys, resets, caught_up }: Changes) -> Frame {
+    let slot = |slot: &u16| Frame::Integer(i64::from(*slot));
+    let resets = resets.iter().map(|slots| Frame::Array(vec![slot(slots.start()), slot(slots.end())])).collect();
+    Frame::Array(vec![
+        Frame::text(cursor),
+        Frame::Array(Frame::bulks(keys)),
+        Frame::Array(resets),
+        Frame::Integer(caught_up.into()),
+    ])
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
@@ -133,6 +146,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             Task::Wait { known, wanted, timeout } => self.wait_action(known, wanted, timeout, terms),
             Task::Info { plan, is_fresh } => self.info_action(plan, is_fresh, terms),
             Task::Flush(flush) => Action::Run(Runnable::Job(self.flush_job(flush, terms))),
+            Task::Changes(query) => Action::Run(Runnable::Job(self.changes_job(*query, terms)?)),
             Task::Deferred(work) => Action::Await(work),
             Task::Script | Task::Cache(_) | Task::Watch(_) => {
                 unreachable!("`Transaction::handles` takes these commands")
@@ -187,6 +201,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 })
             })
         })
+    }
+
+    fn changes_job(&mut self, query: Query, terms: RequestOptions) -> Result<Job, ErrorReply> {
+        let node = self.backend.member().ok_or("ERR this server has no change feed")?.shared();
+        let query = Query { timeout_us: terms.timeout_us, ..query };
+        self.watches_eof = true;
+        let job: Job = Box::new(move |_, budget| {
+            Box::pin(async move {
+                let changes = feed::changes(&*node, query, budget.caller(), || budget.hung_up.has_given_up()).await;
+                Outcome::local(changes.map(changes_frame).map_err(ErrorReply::from))
+            })
+        });
+        Ok(job)
     }
 
     fn flush_job(&mut self, flush: (Option<Namespace>, FlushMode), terms: RequestOptions) -> Job {

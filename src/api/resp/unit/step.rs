@@ -98,7 +98,7 @@ impl ReadyCommand {
             Task::Watch(_) => Work::Watch,
             Task::Publish(request) => Work::Publish(request),
             Task::Deferred(_) => return Err(DEFERRED.into()),
-            Task::Subscribe(..) | Task::Flush(_) => {
+            Task::Subscribe(..) | Task::Flush(_) | Task::Changes(_) => {
                 let name = name.to_ascii_uppercase();
                 return Err(format!("ERR {name} is not allowed in a transaction or script: send it on its own").into());
             }
