@@ -260,8 +260,10 @@ impl Coordinator {
                 Verdict::Declined(_) => {}
             }
             settling.reply = verdict.to_reply();
-            // Anti-entropy delivers these removals along with the copies.
-            settling.second_wave.clear();
+            // Anti-entropy delivers these removals along with the copies, so their keyspace events are due.
+            for (_, mut write) in std::mem::take(&mut settling.second_wave) {
+                cx.out.notices.append(&mut write.running.notices);
+            }
         }
         settling.open -= 1;
         if settling.open == 0 && !settling.second_wave.is_empty() {
