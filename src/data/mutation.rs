@@ -122,7 +122,7 @@ impl Mutation {
 }
 
 impl Delta {
-    /// Returns true if the delta only removes entries or writes removal markers such as tombstones.
+    /// Returns true if the delta only removes entries or writes removal markers, such as tombstones or a stream's head.
     pub fn only_removes(&self) -> bool {
         let takes = |effect: &Effect| {
             matches!(

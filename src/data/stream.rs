@@ -13,14 +13,17 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::extended::Access;
+use super::id::{Dot, mix64};
 use super::list::End;
 use super::object::Object;
 use super::op::Reply;
 use super::row::{Register, Row};
 use super::section::Section;
 
-/// The sequence part of an automatic ID has this many bits below its writer's tag.
-const COUNTER_BITS: u32 = 20;
+/// Returns the sequence part of an automatic ID: a 32-bit tag of the writer, and the low 20 bits of the write's counter.
+fn sequence_of(dot: Dot) -> u64 {
+    ((mix64(dot.incarnation.0) >> 32) << 20) | (dot.counter & 0xf_ffff)
+}
 
 /// The ID of an entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
@@ -80,9 +83,9 @@ pub(crate) enum NewId {
 }
 
 impl NewId {
-    /// Returns the ID that follows the stream's `last` one. With a `tag`, an automatic ID is one that no writer with another
-    /// tag chooses. Without, it is the one that Redis chooses.
-    pub fn after(self, last: StreamId, wall_ms: u64, tag: Option<u32>) -> Result<StreamId, StreamError> {
+    /// Returns the ID that follows the stream's `last` one. With the `dot` of its write, an automatic ID is one that no other
+    /// write chooses. Without, it is the one that Redis chooses.
+    pub fn after(self, last: StreamId, wall_ms: u64, dot: Option<Dot>) -> Result<StreamId, StreamError> {
         let lowest = last.successor().ok_or(StreamError::Exhausted)?;
         let id = match self {
             Self::Exact(id) => id,
@@ -90,8 +93,8 @@ impl NewId {
             Self::InMs(ms) => StreamId { ms, seq: 0 },
             Self::Auto => {
                 let plain = lowest.max(StreamId { ms: wall_ms, seq: 0 });
-                match tag.map(|tag| u64::from(tag) << COUNTER_BITS) {
-                    Some(seq) if plain.seq < seq + (1 << COUNTER_BITS) => plain.max(StreamId { ms: plain.ms, seq }),
+                match dot.map(sequence_of) {
+                    Some(seq) if plain.seq <= seq => StreamId { ms: plain.ms, seq },
                     Some(seq) if plain.ms < u64::MAX => StreamId { ms: plain.ms + 1, seq },
                     _ => plain,
                 }
@@ -329,21 +332,21 @@ mod tests {
 
     #[test]
     fn a_new_id_is_the_lowest_that_its_writer_may_take() {
-        let own = 3 << COUNTER_BITS;
-        for (wanted, last, tag, expected) in [
+        let dot = Dot { incarnation: crate::data::id::Incarnation(3), counter: 10 };
+        let own = sequence_of(dot);
+        for (wanted, last, dot, expected) in [
             (NewId::Auto, id(5, 9), None, Ok(id(7, 0))),
             (NewId::Auto, id(8, 9), None, Ok(id(8, 10))),
-            (NewId::Auto, id(5, u64::MAX), Some(3), Ok(id(7, own))),
-            (NewId::Auto, id(8, 9), Some(3), Ok(id(8, own))),
-            (NewId::Auto, id(8, own), Some(3), Ok(id(8, own + 1))),
-            (NewId::Auto, id(8, own + (1 << COUNTER_BITS) - 1), Some(3), Ok(id(9, own))),
-            (NewId::Auto, id(u64::MAX, u64::MAX - 1), Some(3), Ok(StreamId::MAX)),
-            (NewId::Auto, StreamId::MAX, Some(3), Err(StreamError::Exhausted)),
-            (NewId::InMs(0), StreamId::MIN, Some(3), Ok(id(0, 1))),
+            (NewId::Auto, id(5, u64::MAX), Some(dot), Ok(id(7, own))),
+            (NewId::Auto, id(8, 9), Some(dot), Ok(id(8, own))),
+            (NewId::Auto, id(8, own), Some(dot), Ok(id(9, own))),
+            (NewId::Auto, id(u64::MAX, u64::MAX - 1), Some(dot), Ok(StreamId::MAX)),
+            (NewId::Auto, StreamId::MAX, Some(dot), Err(StreamError::Exhausted)),
+            (NewId::InMs(0), StreamId::MIN, Some(dot), Ok(id(0, 1))),
             (NewId::InMs(5), id(5, u64::MAX), None, Err(StreamError::IdTooSmall)),
             (NewId::Exact(id(5, 1)), id(5, 1), None, Err(StreamError::IdTooSmall)),
         ] {
-            assert_eq!(wanted.after(last, 7, tag), expected, "{wanted:?} after {last}");
+            assert_eq!(wanted.after(last, 7, dot), expected, "{wanted:?} after {last}");
         }
     }
 

@@ -152,7 +152,10 @@ impl Coordinator {
         let needs = decoded.operation(&request.op).needs();
         let is_plain =
             matches!(attachment, Attachment::None) && action.is_none() && undecided.is_none() && minority.is_none();
-        if needs.is_read() && !needs.seeks_confirmation() && is_plain && invalid.is_none() {
+        let may_forward = needs.reads_at_first_owner(request.consistency.read)
+            && !matches!(origin, Origin::Peer { .. })
+            && cx.view.coordinators(partition).next() != Some(cx.options.me);
+        if needs.is_read() && !needs.seeks_confirmation() && !may_forward && is_plain && invalid.is_none() {
             let left_us = request.timeout_us.min(cx.options.settle_us).min(remaining_us.unwrap_or(u64::MAX));
             let Some(read) = self.read_lightly(cx, (origin, partition), (request, decoded), left_us)? else {
                 return Ok(());

@@ -41,7 +41,7 @@ impl Coordinator {
             Some(grantor)
         } else if cx.replica.is_replaying(running.partition)
             && running.unit.action.is_none()
-            && !running.needs.prefers_first_owner(running.request.alike)
+            && !running.prefers_first_owner(cx)
         {
             cx.view.owners(running.partition).find(|node| *node != me && cx.view.is_up(*node) && !tried.contains(*node))
         } else if place == Some(0) || place.is_some() && removes_what_one_owner_has(running) {
@@ -49,7 +49,7 @@ impl Coordinator {
         } else if place.is_none() && reads_one_replica(running) {
             self.usual_owner(cx, running, tried).or_else(|| self.any_owner(cx, running, tried))
         } else if running.unit.action.is_some()
-            || running.needs.prefers_first_owner(running.request.alike)
+            || running.prefers_first_owner(cx)
             || place.is_some() && adds_to_key_with_ttl(cx, running)?
         {
             self.first_owner(cx, running, tried)
@@ -303,6 +303,14 @@ impl Coordinator {
 }
 
 impl InFlightRequest {
+    /// Returns true if the request goes to the key's first reachable owner, even from another owner.
+    pub(super) fn prefers_first_owner(&self, cx: &RequestContext) -> bool {
+        self.needs.prefers_first_owner(self.request.alike)
+            || self.needs.reads_at_first_owner(self.request.consistency.read)
+                && !self.has_max_age()
+                && cx.options.planted != InjectedBug::AnyOwnerReadsStreams
+    }
+
     /// Returns the request in the form in which it is forwarded now.
     pub(super) fn for_owner(&self, cx: &RequestContext) -> Request {
         let mut request = self.request.clone();

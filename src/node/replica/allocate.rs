@@ -17,9 +17,14 @@ pub struct DotAllocator {
 }
 
 impl DotAllocator {
+    /// Returns the next dot without allocating it.
+    pub(crate) fn peek(&self) -> Dot {
+        Dot { incarnation: self.incarnation, counter: self.next }
+    }
+
     /// Allocates the next dot.
     pub fn dot(&mut self) -> Dot {
-        let dot = Dot { incarnation: self.incarnation, counter: self.next };
+        let dot = self.peek();
         self.next += 1;
         dot
     }

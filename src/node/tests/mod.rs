@@ -39,6 +39,7 @@ mod serial_restarts;
 mod serial_then_plain;
 mod serial_time;
 mod sessions;
+mod streams;
 mod ttls;
 mod vouchers;
 mod wear;

@@ -117,7 +117,7 @@ impl Attempt {
 fn rule_of(cx: &RequestContext, running: &InFlightRequest, to: NodeId) -> Rule {
     let (needs, partition) = (running.needs, running.partition);
     // Outside a replay, an owner forwards a write only because it needs the first owner.
-    let needs_first_owner = needs.prefers_first_owner(running.request.alike)
+    let needs_first_owner = running.prefers_first_owner(cx)
         || !needs.is_read() && cx.view.is_owner(partition, cx.options.me) && !cx.replica.is_replaying(partition);
     if running.unit.action.is_some() || needs_first_owner && cx.view.is_owner(partition, to) {
         Rule::Bound

@@ -15,7 +15,6 @@
 use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
 
-use crate::data::extended::Access;
 use crate::node::coordinator::forward::UNRESPONSIVE_US;
 use crate::node::coordinator::read::phase::ReadPhase;
 use crate::node::coordinator::request::{InFlightRequest, Paging, ProbeState, Stage};
@@ -83,9 +82,7 @@ impl Coordinator {
     /// selected.
     #[inline]
     pub(in crate::node::coordinator) fn must_follow_holder(&self, running: &InFlightRequest) -> bool {
-        running.needs.is_conditional()
-            && running.needs.access == Access::Remove
-            && self.busy.contains_key(&running.request.key)
+        running.needs.competes_for_entries() && self.busy.contains_key(&running.request.key)
     }
 
     /// Queues a write for the lock of its key. `reads` holds the replies of a read phase that has ended.

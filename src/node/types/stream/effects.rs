@@ -8,7 +8,7 @@ use super::select::{Selected, TRIM_STEP, select};
 use super::walk::{Listed, Query, Read, Steps};
 use crate::data::collect::CollectTree;
 use crate::data::failure::{Failure, Invalid};
-use crate::data::id::{Incarnation, mix64};
+use crate::data::id::Incarnation;
 use crate::data::object::Object;
 use crate::data::op::{Reply, RequestError};
 use crate::data::row::Put;
@@ -65,8 +65,7 @@ impl Steps for StreamOp {
             Self::Add { id, fields, trim, .. } => {
                 let is_tagged =
                     out.mint.incarnation != Incarnation::SERIAL && planted != InjectedBug::StreamIdsUntagged;
-                let tag = is_tagged.then(|| mix64(out.mint.incarnation.0) as u32);
-                let id = id.after(head.last_id, wall_ms, tag)?;
+                let id = id.after(head.last_id, wall_ms, is_tagged.then(|| out.mint.peek()))?;
                 (head.last_id, head.entries_added) = (id, head.entries_added.saturating_add(1));
                 let drops_new = |trim: Trim| match trim.keep {
                     Keep::MaxLen(most) => most == 0,
