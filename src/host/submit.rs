@@ -18,6 +18,7 @@ use crate::data::id::OpId;
 use crate::data::list::ListOp;
 use crate::data::op::{Key, Op, Request, RequestError, Response, ScanPage};
 use crate::data::operation::Operation;
+use crate::data::stream_group::GroupAction::{AutoClaim, Claim, Read, Reread};
 use crate::data::terms::{Proof, Terms};
 use crate::data::types::Type;
 use crate::wire::carriers::op::{Decoded, carried_type};
@@ -26,16 +27,24 @@ use crate::wire::carriers::op::{Decoded, carried_type};
 /// the refusal is recorded as `read` or `write`.
 pub(crate) fn authorize(caller: &Caller, key: &Key, op: &Op, command: Option<&str>) -> Result<(), Denial> {
     // As in Redis, a producer needs no right to read its queue.
-    let only_writes = carried_type(op) == Some(Type::List)
+    let only_writes = matches!(carried_type(op), Some(Type::List | Type::Stream))
         && !op.is_read()
         && !caller.is_unrestricted()
-        && !matches!(Decoded::new(op).operation(op), Operation::List(ListOp::Pop { .. }));
+        && !returns_values(Decoded::new(op).operation(op));
     let action = match Action::of(key, op) {
         _ if only_writes => Action::Write(&key.bytes),
         Action::Read(key) if !caller.is_unrestricted() && caller.only_inspects(op) => Action::Inspect(key),
         action => action,
     };
     caller.authorize(action, command.unwrap_or(if op.is_read() { "read" } else { "write" }))
+}
+
+/// Returns true if the reply to a write to a list or stream contains stored values.
+fn returns_values(write: Operation<'_>) -> bool {
+    match write {
+        Operation::Group(op) => matches!(op.action, Read { .. } | Reread { .. } | Claim { .. } | AutoClaim { .. }),
+        other => matches!(other, Operation::List(ListOp::Pop { .. })),
+    }
 }
 
 /// Runs an authorized request. A key that is too large for one delete is deleted page by page, until the monotonic time

@@ -66,7 +66,7 @@ fn a_monitoring_user_learns_of_risky_settings_refused_commands_and_packet_loss()
             until("the user is created", WAIT_MAX, async || resp.line(&create).await == "+OK").await;
             cluster.issue(user, "client").await;
         }
-        for line in ["XADD a b", "xadd a b", "CLIENT TRACKING on", "hunter2"] {
+        for line in ["GEOADD a b", "geoadd a b", "CLIENT TRACKING on", "hunter2"] {
             assert!(resp.line(line).await.starts_with("-ERR"), "{line}");
         }
         let doctor = async || cluster.operate("doctor --tls-dir monitor").await;
@@ -78,12 +78,12 @@ fn a_monitoring_user_learns_of_risky_settings_refused_commands_and_packet_loss()
                 "ok    layout",
                 "on n1, n2 the user `default` has every right",
                 "`allow_faults` is set on n1, n2",
-                "commands: XADD (2), CLIENT TRACKING (1), unknown names (1)",
+                "commands: GEOADD (2), CLIENT TRACKING (1), unknown names (1)",
             ],
         );
         cluster.operate("doctor --tls-dir writer").await.fails(1, &["it needs @monitor"]);
         let (_, page) = cluster.page(1, "/metrics").await;
-        assert!(page.contains("tidewater_unsupported_commands_total{command=\"xadd\"} 2\n"), "{page}");
+        assert!(page.contains("tidewater_unsupported_commands_total{command=\"geoadd\"} 2\n"), "{page}");
         assert!(!page.contains("hunter2"));
 
         cluster.operate("faults loss n1 n2 30%").await.expect(0);

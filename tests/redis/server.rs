@@ -182,7 +182,6 @@ fn unsupported_commands_are_rejected_with_the_reason() {
     let mut table = Vec::new();
     for (commands, reason) in [
         (&["GEOADD %k 1 1 a"][..], "positions are not indexed"),
-        (&["XADD %k * f v", "XREAD STREAMS %k 0"], "a stream needs one order of its entries"),
         (&["FCALL f 0"], "function libraries are not stored"),
         (&["MSETNX %k 1", "SWAPDB 0 1"], "its keys live on different nodes"),
         (&["PFSELFTEST"], "it inspects Redis's own encoding"),

@@ -85,7 +85,13 @@ impl Command {
     /// Returns the index of the argument that gives the number of the keys after it, if the command has one.
     pub(super) fn key_count_at(&self) -> Option<usize> {
         let follows_an_argument = self.keys.0 > 0 || self.has(BLOCKING) || self.group == "scripting";
-        (self.has(MOVABLE) && self.group != "tidewater").then_some(1 + usize::from(follows_an_argument))
+        let has_count = self.has(MOVABLE) && self.group != "tidewater" && !self.lists_streams();
+        has_count.then_some(1 + usize::from(follows_an_argument))
+    }
+
+    /// Returns true if the keys are the first half of the arguments after `STREAMS`.
+    pub(super) fn lists_streams(&self) -> bool {
+        self.has(MOVABLE) && self.group == "stream"
     }
 
     /// Returns the keys among `arguments`, which start with the command's name.
@@ -94,9 +100,10 @@ impl Command {
             let count = usize::try_from(Decimal::parse_integer(arguments.get(at)?)?.to_integer()?).ok()?;
             arguments[at + 1..].get(..count)
         });
+        let movable = if self.lists_streams() { stream_keys(arguments) } else { counted };
         let end = arguments.len().saturating_add_signed((self.keys.1 as isize + 1).min(0));
         let fixed = arguments[..end].iter().enumerate().filter(|(at, _)| self.is_key(*at));
-        fixed.map(|(_, key)| key).chain(counted.unwrap_or_default())
+        fixed.map(|(_, key)| key).chain(movable.unwrap_or_default())
     }
 
     pub fn flag_names(&self) -> impl Iterator<Item = &'static str> {
@@ -109,6 +116,7 @@ impl Command {
             "string" => Some("@string"),
             "set" => Some("@set"),
             "list" => Some("@list"),
+            "stream" => Some("@stream"),
             "bitmap" => Some("@bitmap"),
             "hash" => Some("@hash"),
             "sorted-set" => Some("@sortedset"),
@@ -125,6 +133,16 @@ impl Command {
         let access = access.into_iter().filter(|(flag, _)| self.has(*flag)).map(|(_, name)| name);
         family.into_iter().chain(access).chain([speed]).chain(self.has(BLOCKING).then_some("@blocking")).collect()
     }
+}
+
+/// Returns the keys of an `XREAD` or `XREADGROUP`. A group or a consumer may have the name `STREAMS` too.
+fn stream_keys(arguments: &[Bytes]) -> Option<&[Bytes]> {
+    let mut at: usize = 1;
+    while !arguments.get(at)?.eq_ignore_ascii_case(b"STREAMS") {
+        at += if arguments[at].eq_ignore_ascii_case(b"GROUP") { 3 } else { 1 };
+    }
+    let rest = &arguments[at + 1..];
+    Some(&rest[..rest.len() / 2])
 }
 
 /// Looks up a command in a table that is sorted by name, ignoring case. Also returns its index.

@@ -17,6 +17,7 @@ use crate::api::resp::protocol::arguments::is;
 use crate::api::resp::protocol::error::{self, Refusal};
 use crate::api::resp::protocol::outcome::ErrorReply;
 use crate::api::resp::protocol::parser::{self, Oversize};
+use crate::api::resp::stream;
 use crate::api::resp::task::Task;
 use crate::data::choices::{Choice, Choices};
 use crate::data::consistency::Consistency;
@@ -51,7 +52,13 @@ pub struct Resolved {
 impl Resolved {
     /// Returns true if the command must run alone: after all earlier commands and before all later ones.
     pub fn is_barrier(&self) -> bool {
-        self.command.barrier || self.command.has(BLOCKING)
+        self.command.barrier || self.waits()
+    }
+
+    /// Returns true if the command's task is a [`Task::Blocking`].
+    #[inline]
+    pub(super) fn waits(&self) -> bool {
+        self.command.has(BLOCKING) && (!self.command.lists_streams() || stream::read::waits(self.arguments()))
     }
 
     /// Returns the command's name in lower case.

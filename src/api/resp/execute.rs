@@ -10,10 +10,10 @@ use crate::api::resp::limits::budget::{self, Budget};
 use crate::api::resp::plan::{Many, Part, Plan, RequestOptions};
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{self, ErrorReply, Outcome};
+pub(super) use crate::api::resp::retry::derived;
 use crate::api::resp::{declined, retry};
 use crate::data::consistency::Receipt;
 use crate::data::failure::{Applied, Code, Failure};
-use crate::data::id::{OpId, hash64, mix64};
 use crate::data::op::{self, Key, Op, Reply, Request, RequestError, Response};
 use crate::host::call::Call;
 use crate::host::member::Member;
@@ -351,18 +351,6 @@ pub fn request<B: Backend>(backend: &B, key: Key, op: Op, terms: &RequestOptions
     Request { key, op, consistency, timeout_us, op_id, fresh, remember, alike: !fresh, mixes }
 }
 
-/// Derives the operation ID of request `number` from the command's `id`, keeping its timestamp.
-pub(super) fn derived(id: OpId, number: u64) -> OpId {
-    let mut seed = [0; 24];
-    seed[..16].copy_from_slice(&id.0);
-    seed[16..].copy_from_slice(&number.to_be_bytes());
-    let hash = hash64(&seed);
-    let mut random = [0; 10];
-    random[..8].copy_from_slice(&hash.to_be_bytes());
-    random[8..].copy_from_slice(&mix64(hash ^ number).to_be_bytes()[..2]);
-    OpId::new(id.wall_ms(), random)
-}
-
 /// Keeps the weaker of `new` and the receipt in `kept` (the degraded one, or else the one with fewer acknowledgements),
 /// and increments the request count in `kept`. `WAIT` reports the acknowledgements, so a read at a higher consistency
 /// level must not hide a write that has fewer.
@@ -391,6 +379,7 @@ pub(super) fn action_request(key: Key, action: unit::Action, terms: RequestOptio
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data::id::OpId;
 
     #[test]
     fn derived_ids_are_stable_distinct_and_of_the_same_time() {

@@ -25,7 +25,7 @@ pub(crate) const ISOLATED: Flags = 1 << 12;
 pub(super) const POPS: Flags = 1 << 13;
 /// The plan may hold a time that was computed from the clock, so a command that has waited is planned again.
 pub(super) const TIMED: Flags = 1 << 14;
-/// Outside a transaction or script, the command waits for an element.
+/// Outside a transaction or script, the command may wait for an element or entry.
 pub(super) const BLOCKING: Flags = 1 << 15;
 
 pub(super) const FLAG_NAMES: [(Flags, &str); 11] = [

@@ -13,7 +13,7 @@
 //! command table, `dispatch`, `unit`, `blocking`, `connection` and `listener`. Handlers
 //! read the table from `Server::commands`.
 //!
-//! Streams and other unsupported commands are rejected with the reason and an alternative. The `TW.*` commands add
+//! Unsupported commands are rejected with the reason and an alternative. The `TW.*` commands add
 //! consistency levels, receipts, siblings and operation IDs. A command with `guarantees` runs through `unit`, so that the
 //! path of the default commands does not carry them.
 
@@ -48,6 +48,7 @@ mod retry;
 mod scripts;
 mod sender;
 pub mod session;
+mod stream;
 mod task;
 #[cfg(test)]
 mod tests;

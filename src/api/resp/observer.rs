@@ -203,7 +203,7 @@ impl Observer {
     }
 }
 
-/// Returns the name of the command, such as `xadd` or `config|set`, if `error` refuses it as unsupported. The error
+/// Returns the name of the command, such as `geoadd` or `config|set`, if `error` refuses it as unsupported. The error
 /// must not come from a script, which can invent any text.
 #[cold]
 fn unsupported_command(error: &str) -> Option<String> {
@@ -242,7 +242,7 @@ mod tests {
     #[test]
     fn unsupported_commands_are_counted_only_under_names_from_the_program() {
         let name = |command: &'static str| unsupported_command(&commands::unknown(&[Bytes::from(command)]));
-        assert_eq!(name("XAdd").as_deref(), Some("xadd"));
+        assert_eq!(name("GeoAdd").as_deref(), Some("geoadd"));
         assert_eq!(name("SECRET is not supported: ").as_deref(), Some(UNKNOWN_COMMAND));
         assert_eq!(unsupported_command("ERR CONFIG SET is not supported: why").as_deref(), Some("config|set"));
         assert_eq!(unsupported_command("ERR unknown subcommand 'SECRET is not supported: '"), None);

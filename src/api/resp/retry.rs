@@ -12,11 +12,24 @@ use super::plan::{Part, Plan};
 use super::protocol::error;
 use super::protocol::frame::Frame;
 use crate::data::failure::{Failure, Invalid};
+use crate::data::id::{OpId, hash64, mix64};
 use crate::data::op::{Key, Op, Reply, RequestError};
 
 /// The error of a command whose operation ID has already served for other data.
 pub(super) const OUTDATED: &str = "ERR this operation ID was used for another write, or the command's sources have changed \
     since an attempt that may be incomplete: send the command with a new ID";
+
+/// Derives the operation ID of request `number` from the command's `id`, keeping its timestamp.
+pub(super) fn derived(id: OpId, number: u64) -> OpId {
+    let mut seed = [0; 24];
+    seed[..16].copy_from_slice(&id.0);
+    seed[16..].copy_from_slice(&number.to_be_bytes());
+    let hash = hash64(&seed);
+    let mut random = [0; 10];
+    random[..8].copy_from_slice(&hash.to_be_bytes());
+    random[8..].copy_from_slice(&mix64(hash ^ number).to_be_bytes()[..2]);
+    OpId::new(id.wall_ms(), random)
+}
 
 /// Returns the write without effect that records an omitted step. `execute` sends it only for a command with an ID.
 pub(super) fn placeholder() -> Op {

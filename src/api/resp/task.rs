@@ -14,6 +14,7 @@ use super::pop::Take;
 use super::protocol::outcome::ErrorReply;
 use super::pubsub::{self, Change};
 use super::scripts::CacheCommand;
+use super::stream::read::BlockingRead;
 use crate::data::id::Namespace;
 pub(super) use crate::node::flush::FlushMode;
 use crate::wire::feed::Query;
@@ -26,7 +27,7 @@ pub(super) enum Task {
     /// A `WATCH` of the keys that the plan reads.
     Watch(Plan),
     /// A command that waits for an element. The plan is one attempt, which is all that a transaction or script makes.
-    Blocking(Box<Take>, Plan),
+    Blocking(Box<Awaited>, Plan),
     /// A `PUBLISH`, `SPUBLISH` or `PUBSUB`, which waits for the other members.
     Publish(pubsub::request::Request),
     Subscribe(Change, Vec<Bytes>),
@@ -47,6 +48,12 @@ pub(super) enum Task {
     Changes(Box<Query>),
     /// A login, or a change to users.
     Deferred(Deferred),
+}
+
+/// The data that a blocking command waits for.
+pub(super) enum Awaited {
+    Elements(Take),
+    Entries(BlockingRead),
 }
 
 /// Turns the plan that a command's handler has returned into the command's task.

@@ -28,7 +28,8 @@ pub(crate) struct CommandInfo {
     pub base: Base,
     /// The command's [`GROUPS`].
     pub(super) groups: Vec<&'static str>,
-    is_added: bool,
+    /// The first edition of the catalog that has the command, from 1.
+    pub(super) edition: u8,
 }
 
 /// Redis's categories that are not a [`Category`]. A rule for a group is short for a rule for each of its commands.
@@ -129,7 +130,7 @@ const ROWS: &[(Base, &str, &str)] = &[
     ),
 ];
 
-/// The commands that the first edition lacks. Rules that were stored under that edition do not name them.
+/// The commands that the second edition adds. Rules that were stored under the first edition do not name them.
 const ADDED_ROWS: &[(Base, &str, &str)] = &[
     (WRITE, "list fast", "lpush rpush lpushx rpushx lpop rpop"),
     (WRITE, "list slow", "lset linsert lrem ltrim lmpop lmove rpoplpush"),
@@ -147,6 +148,17 @@ const ADDED_ROWS: &[(Base, &str, &str)] = &[
     (Base::Login, "slow", "sentinel"),
 ];
 
+/// The commands that the third edition adds.
+const STREAM_ROWS: &[(Base, &str, &str)] = &[
+    (WRITE, "stream fast", "xadd xdel xsetid xack xclaim xautoclaim"),
+    (WRITE, "stream slow", "xtrim xgroup|* xgroup|create xgroup|setid xgroup|destroy"),
+    (WRITE, "stream slow", "xgroup|createconsumer xgroup|delconsumer"),
+    (WRITE, "stream slow blocking", "xreadgroup"),
+    (READ, "stream fast", "xlen"),
+    (READ, "stream slow", "xrange xrevrange xpending xinfo|* xinfo|stream xinfo|groups xinfo|consumers"),
+    (READ, "stream slow blocking", "xread"),
+];
+
 /// The commands that no rule can remove: those that need no login, and the prefixes of other commands.
 pub(crate) const ALWAYS_ALLOWED: [&str; 6] = ["auth", "hello", "quit", "reset", "tw.id", "tw.with"];
 
@@ -154,17 +166,17 @@ pub(crate) const ALWAYS_ALLOWED: [&str; 6] = ["auth", "hello", "quit", "reset", 
 const UNSUPPORTED: &str = "\
      bgrewriteaof bgsave debug dump failover fcall fcall_ro function geoadd geodist geohash geopos georadius \
      georadiusbymember geosearch geosearchstore lastsave latency lcs migrate module monitor pfdebug pfselftest \
-     psync replconf replicaof restore restore-asking save shutdown slaveof sort sort_ro swapdb sync waitaof xack \
-     xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup xrevrange xsetid xtrim";
+     psync replconf replicaof restore restore-asking save shutdown slaveof sort sort_ro swapdb sync waitaof";
 
 static COMMANDS: LazyLock<BTreeMap<&str, CommandInfo>> = LazyLock::new(|| {
-    let rows = ROWS.iter().map(|row| (row, false)).chain(ADDED_ROWS.iter().map(|row| (row, true)));
-    let each = rows.flat_map(|(&(base, groups, names), is_added)| {
+    let editions = [(ROWS, 1_u8), (ADDED_ROWS, 2), (STREAM_ROWS, 3)];
+    let rows = editions.into_iter().flat_map(|(rows, edition)| rows.iter().map(move |row| (row, edition)));
+    let each = rows.flat_map(|(&(base, groups, names), edition)| {
         names.split(' ').map(move |name| CommandInfo {
             name,
             base,
             groups: groups.split_whitespace().collect(),
-            is_added,
+            edition,
         })
     });
     each.map(|command| (command.name, command)).collect_tree()
@@ -186,11 +198,6 @@ impl CommandInfo {
         self.base == Base::Category(category) || (self.base == Base::Flush && category == Category::Write)
     }
 
-    /// Returns true if the first edition of the catalog lacks this command.
-    pub(super) fn is_added(&self) -> bool {
-        self.is_added
-    }
-
     pub(super) fn uses_keys(&self) -> bool {
         matches!(self.base, READ | WRITE | Base::Flush | Base::Script)
     }
@@ -201,7 +208,7 @@ pub(crate) fn only_inspects(name: &str) -> bool {
     matches!(
         name.split('|').next(),
         Some("exists" | "touch" | "type" | "object" | "watch")
-            | Some("strlen" | "llen" | "scard" | "zcard" | "hlen")
+            | Some("strlen" | "llen" | "scard" | "zcard" | "hlen" | "xlen")
             | Some("sismember" | "hexists" | "hstrlen")
     )
 }

@@ -26,8 +26,8 @@ pub(crate) struct CommandRules {
     pub(super) denied: BTreeSet<String>,
 }
 
-/// Marks stored rules that would otherwise be mistaken for those of the catalog's first edition.
-const SECOND_EDITION: &str = "@2";
+/// The later editions of the catalog, each with the mark of stored rules that would otherwise be mistaken for older ones.
+const EDITIONS: [(u8, &str); 2] = [(2, "@2"), (3, "@3")];
 
 fn entries(names: &BTreeSet<String>) -> impl Iterator<Item = &'static CommandInfo> {
     names.iter().filter_map(|name| catalog::named(name))
@@ -40,28 +40,36 @@ impl CommandRules {
 
     /// Returns the form in which nodes store and send the rules.
     pub(super) fn stored(mut self) -> Self {
-        if self.clone().loaded() != self {
-            self.granted.insert(SECOND_EDITION.to_owned());
+        for (edition, mark) in EDITIONS {
+            if self.clone().extended_to((edition, mark)) != self {
+                self.granted.insert(mark.to_owned());
+            }
         }
         self
     }
 
-    /// Reverses [`Self::stored`]. Denials of the catalog's first edition are extended to the commands that their groups
-    /// have gained: for example, a user with `-@sortedset` must not get `BZPOPMIN`. Grants never grow.
-    pub(super) fn loaded(mut self) -> Self {
-        let names_added = entries(&self.granted).chain(entries(&self.denied)).any(CommandInfo::is_added);
-        if self.granted.remove(SECOND_EDITION) || names_added || self.denied.is_empty() {
+    /// Reverses [`Self::stored`]. Denials of an earlier edition are extended to the commands that their groups have
+    /// gained: for example, a user with `-@sortedset` must not get `BZPOPMIN`. Grants never grow.
+    pub(super) fn loaded(self) -> Self {
+        EDITIONS.into_iter().fold(self, Self::extended_to)
+    }
+
+    fn extended_to(mut self, (edition, mark): (u8, &str)) -> Self {
+        let names_added = entries(&self.granted).chain(entries(&self.denied)).any(|it| it.edition == edition);
+        if self.granted.remove(mark) || names_added || self.denied.is_empty() {
             return self;
         }
         let first = self.clone();
         let denied = Vec::from_iter(entries(&first.denied));
-        for command in catalog::all().filter(|command| command.is_added()) {
-            // A later rule for a category may have removed a group's other commands.
-            let is_peer = |other: &&CommandInfo| other.base == command.base && !other.is_added();
+        for command in catalog::all().filter(|command| command.edition == edition) {
             let is_in_denied_group = command.groups.iter().any(|group| {
-                let mut peers = Selection::Group(group).commands().filter(is_peer);
-                denied.iter().any(|other| is_peer(other) && other.is_in(group))
-                    && peers.all(|other| first.denied.contains(other.name))
+                let mut peers = Vec::from_iter(Selection::Group(group).commands().filter(|it| it.edition < edition));
+                // A later rule for a category may have removed a group's other commands. `XREAD` is the first read in
+                // `@blocking`, so it follows the whole group.
+                if peers.iter().any(|other| other.base == command.base) {
+                    peers.retain(|other| other.base == command.base);
+                }
+                !peers.is_empty() && peers.iter().all(|other| first.denied.contains(other.name))
             });
             // A group with exceptions, as in `-@sortedset +zadd`, must not open another way to the same data.
             let is_alike = |other: &CommandInfo| other.base == command.base && other.is_in("sortedset");
@@ -140,17 +148,29 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_denial_of_the_second_edition_covers_the_stream_commands_of_its_group() {
+        for group in ["fast", "slow", "blocking", "list"] {
+            let mut current = CommandRules::default();
+            current.set(Selection::Group(group), false);
+            let mut second = current.clone();
+            second.denied.retain(|name| catalog::named(name).unwrap().edition < 3);
+            assert_eq!(second.clone().loaded(), current, "{group}");
+            assert_eq!(second.clone().stored().loaded(), second, "{group}");
+        }
+    }
+
+    #[test]
     fn a_stored_denial_of_a_group_covers_the_commands_that_the_group_has_gained() {
         for (group, is_granted) in [("sortedset", false), ("sortedset", true), ("fast", false), ("hash", false)] {
             let mut current = CommandRules::default();
             current.set(Selection::Group(group), is_granted);
             let mut first = current.clone();
             for names in [&mut first.granted, &mut first.denied] {
-                names.retain(|name| !catalog::named(name).unwrap().is_added());
+                names.retain(|name| catalog::named(name).unwrap().edition == 1);
             }
             if group == "fast" {
                 // The stored names cannot show whether the user denied `@sortedset` too, with exceptions.
-                let added = Selection::Group("sortedset").commands().filter(|command| command.is_added());
+                let added = Selection::Group("sortedset").commands().filter(|command| command.edition > 1);
                 current.denied.extend(added.map(|command| command.name.to_owned()));
             }
             assert_eq!(first.clone().loaded(), if is_granted { first.clone() } else { current }, "{group}");

@@ -4,6 +4,7 @@ use crate::data::hyperloglog::SketchOp;
 use crate::data::list::{End, ListOp};
 use crate::data::operation::{FlagOp, HashOp, KeyOp, Operation, SetOp, SiblingsOp, StringOp};
 use crate::data::sorted::{Range, SortedOp};
+use crate::data::stream::StreamOp;
 
 /// Returns the command that does the same as `operation`, or `None` if no single command does.
 pub(crate) fn command(operation: Operation<'_>) -> Option<&'static str> {
@@ -45,6 +46,8 @@ pub(crate) fn command(operation: Operation<'_>) -> Option<&'static str> {
             HashOp::Page { remove: true, .. } => return None,
         },
         Operation::List(op) => return list_command(op),
+        Operation::Stream(StreamOp::Length) => "xlen",
+        Operation::Stream(StreamOp::Range(_) | StreamOp::Page(_) | StreamOp::Head) => "xrange",
         Operation::Stream(_) | Operation::Group(_) => return None,
         Operation::Sorted(op) => return sorted_command(op),
         Operation::HyperLogLog(SketchOp::Merge(_)) => "pfadd",

@@ -63,7 +63,8 @@ fn an_action_needs_its_category_and_its_pattern() {
 #[test]
 fn later_rules_for_commands_and_categories_override_earlier_ones() {
     for (line, allowed, refused, described) in [
-        ("+GET +debug +@stream", "get ping", "mget set", "-@all +get"),
+        ("+GET +debug +@geo", "get ping", "mget set", "-@all +get"),
+        ("+@stream", "xadd xread xgroup|create", "get", "-@all +@stream"),
         ("+@all -del", "unlink", "del", "+@all -del"),
         ("+@write -flushall +@admin", "flushdb", "flushall", "-@all +@write +@admin -flushall"),
         ("+@admin -flushall +@write", "flushall", "get", "-@all +@write +@admin"),

@@ -1,4 +1,4 @@
-//! Finds the client requests that may add an element to a list or sorted set, and wakes their keys' waiters.
+//! Finds the client requests that may add to a list, sorted set or stream, and wakes their keys' waiters.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use crate::data::op::{Op, Request};
 use crate::data::path::key_hash;
 use crate::data::terms::{Terms, UnitAction};
 use crate::host::fast_hash::FastMap;
-use crate::host::wakeups::Wakeups;
+use crate::host::wakeups::{Wakeups, may_wake};
 use crate::wire::carriers::op::{Decoded, is_carrier};
 use crate::wire::unit::{Action, Envelope};
 
@@ -31,7 +31,7 @@ impl Additions {
     #[inline]
     pub fn start(&mut self, ticket: u64, Request { key, op, .. }: &Request, terms: Option<&Terms>, now_us: u64) {
         // A needless wake-up costs less than decoding every operation. A value of another type ends a key's emptiness too.
-        let may_add = (is_carrier(op) || self.wakeups.is_used()) && !op.is_read() && !op.only_removes();
+        let may_add = (is_carrier(op) || self.wakeups.is_used()) && may_wake(op);
         self.envelopes.extend((may_add && Envelope::is_in(op)).then(|| (ticket, op.clone())));
         match terms.and_then(|terms| terms.step.as_ref()).map(|step| (step.unit, &step.action)) {
             None if may_add => drop(self.running.insert(ticket, vec![key_hash(key)])),

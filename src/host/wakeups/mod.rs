@@ -1,4 +1,4 @@
-//! Wakes the clients that wait for an element of a list or sorted set.
+//! Wakes the clients that wait for an element of a list or sorted set, or for an entry of a stream.
 //!
 //! A node with a waiter announces the key's hash to all members. The node that answers a write to that key wakes one of
 //! the nodes that announced it, which wakes only its oldest waiter. The wake-up moves on to the next waiter, and then
@@ -8,6 +8,9 @@
 //! A wake-up is only a hint: it may be lost or spurious, so the oldest waiter also polls, and no element depends on one.
 //!
 //! A node remembers for a second that an announced key is empty, unless a wake-up for it arrives. New waiters skip such keys.
+//!
+//! One entry of a stream serves many readers, so those wait under another hash of the key, whose wake-ups go to every announcing
+//! node at once. Each group has a queue of its own there, and so has each `XREAD`.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,9 +20,12 @@ use tokio::sync::Notify;
 
 use super::locks::lock_anyway as lock;
 use super::peers::Peers;
-use crate::data::id::{NodeId, mix64};
+use crate::data::collect::CollectTree;
+use crate::data::id::{NodeId, hash64, mix64};
+use crate::data::op::Op;
 use crate::ring::record::OUTCOMES_VERSION;
 use crate::ring::view::View;
+use crate::wire::carriers::op::is_group_op;
 use crate::wire::frame::Class;
 use crate::wire::peer_frame::PeerFrame;
 use crate::wire::relay::{RelayMessage, WakeUp};
@@ -32,6 +38,20 @@ const LEASE_US: u64 = 10_000_000;
 const EMPTY_US: u64 = 1_000_000;
 /// The most announced keys that a node remembers, of its own and of its peers each. Further keys rely on polling.
 const ANNOUNCED_MAX: usize = 500_000;
+
+/// A waiter's queue among those of one key, and the number of its arrival.
+type Position = (u64, u64);
+
+/// Returns the hash under which the readers of a stream wait, given that of its key.
+pub(crate) fn stream_hash(key_hash: u64) -> u64 {
+    !key_hash
+}
+
+/// Returns true if `op` may end a wait. A group's read is a write too, and must not wake its own waiter.
+#[inline]
+pub(crate) fn may_wake(op: &Op) -> bool {
+    !op.is_read() && !op.only_removes() && !is_group_op(op)
+}
 
 #[derive(Default)]
 struct Waiter {
@@ -50,8 +70,8 @@ struct Quiet {
 /// All maps are by the hash of a key, and all times are monotonic.
 #[derive(Default)]
 struct Table {
-    /// The waiters of each key, by order of arrival.
-    lines: HashMap<u64, BTreeMap<u64, Arc<Waiter>>>,
+    /// The waiters of each key.
+    lines: HashMap<u64, BTreeMap<Position, Arc<Waiter>>>,
     arrivals: u64,
     waiters: u64,
     /// When this node last announced each key.
@@ -68,14 +88,36 @@ struct Table {
     /// The number of cycles that this node has begun. It selects the first node of the next one.
     cycles: u64,
     outbox: BTreeMap<NodeId, Vec<WakeUp>>,
+    /// The unsent wake-ups that belong to no cycle.
+    broadcasts: BTreeMap<NodeId, Vec<u64>>,
 }
 
 impl Table {
-    fn wake(&mut self, hash: u64) {
+    fn oldest(&self, hash: u64, queue: u64) -> Option<(&Position, &Arc<Waiter>)> {
+        self.lines.get(&hash)?.range((queue, 0_u64)..=(queue, u64::MAX)).next()
+    }
+
+    fn wake_queue(&mut self, hash: u64, queue: u64) {
         self.quiet.remove(&hash);
-        if let Some((_, oldest)) = self.lines.get(&hash).and_then(BTreeMap::first_key_value) {
+        if let Some((_, oldest)) = self.oldest(hash, queue) {
             lock(&oldest.ready).insert(hash);
             oldest.woken.notify_one();
+        }
+    }
+
+    /// Wakes the oldest waiter of each of a key's queues.
+    fn wake(&mut self, hash: u64) {
+        let mut next = Some(0_u64);
+        while let Some(queue) = next {
+            self.wake_queue(hash, queue);
+            next = self.lines.get(&hash).and_then(|line| line.range((queue, u64::MAX)..).next()).map(|(at, _)| at.0);
+        }
+    }
+
+    fn wake_every_node(&mut self, hash: u64) {
+        self.wake(hash);
+        for peer in self.waiting_peers(hash).collect::<Vec<_>>() {
+            self.broadcasts.entry(peer).or_default().push(hash);
         }
     }
 
@@ -181,7 +223,11 @@ impl Wakeups {
         let is_idle = table.lines.is_empty() && table.interested.is_empty() && table.quiet.is_empty();
         self.is_used.store(!is_idle, Ordering::SeqCst);
         let (outbox, is_in_turn) = (std::mem::take(&mut table.outbox), table.passes_wake_ups_on());
+        let broadcasts = std::mem::take(&mut table.broadcasts);
         drop(table);
+        for (peer, hashes) in broadcasts {
+            self.sender.iter().for_each(|send| send(peer, RelayMessage::Wake(hashes.clone())));
+        }
         for (peer, wake_ups) in outbox {
             let message = match is_in_turn {
                 true => RelayMessage::WakeInTurn(wake_ups),
@@ -200,14 +246,24 @@ impl Wakeups {
 
     /// Adds a waiter behind the earlier waiters of each key. It must check its keys afterwards.
     pub(crate) fn join(self: &Arc<Self>, hashes: BTreeSet<u64>) -> Place {
+        self.join_queue(hashes, Some(0))
+    }
+
+    /// Like [`Self::join`], for a reader of streams. It waits only behind the readers of its own group.
+    pub(crate) fn join_streams(self: &Arc<Self>, hashes: impl Iterator<Item = u64>, group: Option<&[u8]>) -> Place {
+        self.join_queue(hashes.map(stream_hash).collect_tree(), group.map(hash64))
+    }
+
+    fn join_queue(self: &Arc<Self>, hashes: BTreeSet<u64>, queue: Option<u64>) -> Place {
         let waiter = Arc::<Waiter>::default();
         self.change(|table| {
             table.arrivals += 1;
             table.waiters += 1;
+            let position = (queue.unwrap_or(table.arrivals), table.arrivals);
             for hash in &hashes {
-                table.lines.entry(*hash).or_default().insert(table.arrivals, waiter.clone());
+                table.lines.entry(*hash).or_default().insert(position, waiter.clone());
             }
-            Place { wakeups: self.clone(), arrival: table.arrivals, waiter, unchecked: hashes.clone(), hashes }
+            Place { wakeups: self.clone(), position, waiter, unchecked: hashes.clone(), hashes }
         })
     }
 
@@ -236,7 +292,7 @@ impl Wakeups {
         })
     }
 
-    /// Wakes the oldest waiter of each key.
+    /// Wakes the oldest waiter in each queue of these keys.
     pub(crate) fn wake(&self, hashes: &[u64]) {
         let mut table = lock(&self.table);
         hashes.iter().for_each(|hash| table.wake(*hash));
@@ -247,8 +303,8 @@ impl Wakeups {
         self.change(|table| wake_ups.iter().for_each(|wake_up| table.receive(*wake_up)));
     }
 
-    /// Wakes one waiter of each written key. Nodes of earlier releases pass no wake-up on, so until an upgrade is
-    /// finalized, every waiting node gets its own.
+    /// Wakes the readers of each written key, and one waiter for its elements. Nodes of earlier releases pass no wake-up on,
+    /// so until an upgrade is finalized, every waiting node gets its own.
     pub(crate) fn record_writes(&self, hashes: &[u64], now_us: u64) {
         if !self.is_used() {
             return;
@@ -256,14 +312,8 @@ impl Wakeups {
         self.change(|table| {
             table.forget_expired(now_us);
             for hash in hashes.iter().copied() {
-                if table.passes_wake_ups_on() {
-                    table.begin_cycle(hash);
-                    continue;
-                }
-                table.wake(hash);
-                for peer in table.waiting_peers(hash).collect::<Vec<_>>() {
-                    table.outbox.entry(peer).or_default().push(WakeUp { hash, first: peer });
-                }
+                table.wake_every_node(stream_hash(hash));
+                if table.passes_wake_ups_on() { table.begin_cycle(hash) } else { table.wake_every_node(hash) }
             }
         });
     }
@@ -289,7 +339,7 @@ pub(super) fn send(peers: &Peers, to: NodeId, message: RelayMessage) {
 /// elements.
 pub(crate) struct Place {
     wakeups: Arc<Wakeups>,
-    arrival: u64,
+    position: Position,
     waiter: Arc<Waiter>,
     hashes: BTreeSet<u64>,
     /// The keys that may have elements. The waiter removes a key once it has found the key empty.
@@ -331,11 +381,11 @@ impl Place {
         self.wakeups.change(|table| table.pass_on(hash));
     }
 
-    /// Marks as unchecked the keys that have no older waiter on this node.
+    /// Marks as unchecked the keys that have no older waiter in this waiter's queue.
     pub(crate) fn poll(&mut self) {
         let table = lock(&self.wakeups.table);
-        let oldest = |hash: &u64| table.lines.get(hash)?.keys().next().copied();
-        self.unchecked.extend(self.hashes.iter().filter(|hash| oldest(hash) == Some(self.arrival)));
+        let oldest = |hash: &u64| table.oldest(*hash, self.position.0).map(|(position, _)| *position);
+        self.unchecked.extend(self.hashes.iter().filter(|hash| oldest(hash) == Some(self.position)));
     }
 }
 
@@ -346,7 +396,7 @@ impl Drop for Place {
             self.unchecked.append(&mut lock(&self.waiter.ready));
             for hash in &self.hashes {
                 let Some(line) = table.lines.get_mut(hash) else { continue };
-                line.remove(&self.arrival);
+                line.remove(&self.position);
                 if line.is_empty() {
                     table.lines.remove(hash);
                     match self.unchecked.contains(hash) {
@@ -355,7 +405,7 @@ impl Drop for Place {
                     }
                 }
             }
-            self.unchecked.iter().for_each(|hash| table.wake(*hash));
+            self.unchecked.iter().for_each(|hash| table.wake_queue(*hash, self.position.0));
         });
     }
 }

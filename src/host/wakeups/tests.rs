@@ -151,3 +151,27 @@ fn before_finalization_every_waiting_node_is_woken() {
     cluster.wait_on(0..NODES);
     assert_eq!(cluster.push(1).1, NODES);
 }
+
+#[test]
+fn an_entry_wakes_every_reader_and_one_waiter_of_each_group_which_wakes_the_next() {
+    let wakeups = Arc::<Wakeups>::default();
+    let groups = [None, Some("a"), Some("b"), Some("a"), Some("b"), None];
+    let mut places = Vec::from(groups.map(|group| wakeups.join_streams([KEY].into_iter(), group.map(str::as_bytes))));
+    places.push(wakeups.join([KEY].into()));
+    let woken = |places: &mut [Place]| Vec::from_iter(places.iter_mut().map(|it| it.woken().now_or_never().is_some()));
+    wakeups.record_writes(&[KEY], 0);
+    assert_eq!(woken(&mut places), [true, true, true, false, false, true, true]);
+    places.drain(..2).for_each(drop);
+    assert_eq!(woken(&mut places), [false, true, false, false, false]);
+}
+
+#[test]
+fn an_entry_wakes_every_node_even_if_no_reader_finds_anything() {
+    let mut cluster = Cluster::new(OUTCOMES_VERSION);
+    let writer = cluster.nodes[0].1.clone();
+    for (id, wakeups, place) in &mut cluster.nodes[1..] {
+        *place = Some(wakeups.join_streams([KEY].into_iter(), None));
+        writer.record_interest(*id, vec![stream_hash(KEY)], 0);
+    }
+    assert_eq!(cluster.push(0).1, NODES - 1);
+}

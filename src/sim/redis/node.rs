@@ -23,7 +23,7 @@ use crate::host::member::Member;
 use crate::host::reply::{HungUp, Reply};
 use crate::host::runtime::SimulatedProcess;
 use crate::host::stall_detector::Absence;
-use crate::host::wakeups::{Place, Wakeups};
+use crate::host::wakeups::{Place, Wakeups, may_wake, stream_hash};
 use crate::node::coordinator::AWAITED_US;
 use crate::node::coordinator::unit::bundle::Interpreter;
 use crate::node::effects::ClientReply;
@@ -143,6 +143,7 @@ impl Frontend {
 
     pub fn wake(&self, hashes: &[u64]) {
         self.node.0.wakeups.wake(hashes);
+        hashes.iter().for_each(|hash| self.node.0.wakeups.wake(&[stream_hash(*hash)]));
     }
 
     /// Runs the frontend's tasks, and submits their requests. Adds the hashes of the keys whose writes have been answered
@@ -176,7 +177,7 @@ impl Frontend {
         }
         state.queued.extend(state.calls.drain(..).flatten().map(Queued::of_part));
         for Queued { request, terms, reply, sole } in state.queued.drain(..) {
-            let written = (!request.op.is_read() && !request.op.only_removes()).then(|| key_hash(&request.key));
+            let written = may_wake(&request.op).then(|| key_hash(&request.key));
             self.pops.extend(request.op_id.filter(|_| request.op.only_removes() && request.fresh));
             let running = Running { reply, since_us: self.now.mono_us, written };
             self.running.insert(world.submit(self.at, request, terms, sole), running);

@@ -200,6 +200,11 @@ pub(crate) fn carried_type(op: &Op) -> Option<Type> {
     Type::from_code(*extended.payload.first()?)
 }
 
+/// Returns true if `op` carries a [`GroupOp`], without decoding it.
+pub(crate) fn is_group_op(op: &Op) -> bool {
+    Extended::of(op).is_some_and(|extended| extended.tag == Tag::STREAM)
+}
+
 /// Encodes [`KeyOp::FinishDelete`] inside an [`Op`], which has no variant for it.
 pub(crate) fn finish_delete() -> Op {
     FINISH_DELETE.into_op()

@@ -6,6 +6,7 @@
 //! The waiter is a task that outlives its connection. Once it has sent a pop, it learns the outcome, and then either the
 //! connection confirms that it has written the reply or the waiter puts the elements back (see `recovery`).
 
+mod streams;
 mod waiter;
 
 pub(super) use waiter::Waiter;

@@ -1,5 +1,6 @@
 //! The task of one blocking command.
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,11 +16,12 @@ use crate::api::resp::dispatch::{self, Resolved};
 use crate::api::resp::execute::request;
 use crate::api::resp::guarantees::{Evidence, Guarantees, Overrides};
 use crate::api::resp::limits::budget::Budget;
-use crate::api::resp::pop::{Source, Take, is_empty};
+use crate::api::resp::pop::{Pop, Source, Take, is_empty};
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{Answer, Applied, Code, ErrorReply, Outcome};
 use crate::api::resp::recovery::{OpenPop, RETRY_PAUSE};
 use crate::api::resp::sender::{Sender, policies_of};
+use crate::api::resp::task::Awaited;
 use crate::api::resp::unit::guarantees_of;
 use crate::api::resp::unit::transaction::{Dispatched, single};
 use crate::data::collect::CollectTree;
@@ -44,7 +46,7 @@ const DOUBT_MAX: Duration = Duration::from_secs(30);
 const GRACE: Duration = Duration::from_secs(1);
 
 /// The result of trying one or more keys.
-enum Attempt {
+pub(super) enum Attempt {
     Empty,
     /// The cluster could not answer, and nothing was taken. The waiter tries again, because an error stops many workers.
     Failed,
@@ -54,25 +56,30 @@ enum Attempt {
 /// A blocking command that its handler has accepted.
 pub(in crate::api::resp) struct Waiter {
     resolved: Resolved,
-    take: Take,
+    keys: Arc<[Key]>,
+    /// `None` if the command sets no limit to its wait.
+    timeout: Option<Duration>,
     /// A copy of the connection's session, which cannot change while the connection waits.
     session: Session,
-    server: Arc<Server>,
-    sender: Sender,
-    node: Arc<dyn Member>,
+    pub(super) server: Arc<Server>,
+    pub(super) sender: Sender,
+    pub(super) node: Arc<dyn Member>,
     /// The receipt and the serial position of the latest request.
-    receipt: Option<(Receipt, usize)>,
-    position: Option<u64>,
+    pub(super) receipt: Option<(Receipt, usize)>,
+    pub(super) position: Option<u64>,
+    pub(super) age_ms: Option<u64>,
+    /// The indexes of the streams that have answered without entries.
+    pub(super) empty_streams: BTreeSet<usize>,
     /// Receives a value once the reply has been written. It closes if the client leaves before that.
     delivered: oneshot::Receiver<()>,
     unblocked: oneshot::Receiver<Answer>,
     began_us: u64,
     /// True once the command has slept. As in Redis, a key of another type then counts as empty.
-    has_waited: bool,
+    pub(super) has_waited: bool,
     shares_reads: bool,
     /// The pop that has succeeded, with its elements.
     taken: Option<(OpenPop, Reply)>,
-    has_written: bool,
+    pub(super) has_written: bool,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -80,21 +87,25 @@ impl Waiter {
     /// Returns the waiter, and the channel on which the connection must confirm that it has written the reply.
     pub fn new(
         resolved: Resolved,
-        take: Take,
+        awaited: &Awaited,
         session: &Session,
         server: Arc<Server>,
         backend: DynBackend,
         node: Arc<dyn Member>,
     ) -> Result<(Self, oneshot::Sender<()>), ErrorReply> {
-        if take.sources.len() > KEYS_MAX {
+        let (sources, timeout) = match awaited {
+            Awaited::Elements(take) => (&take.sources, take.timeout),
+            Awaited::Entries(it) => (&it.keys, it.read.block_ms.filter(|ms| *ms > 0).map(Duration::from_millis)),
+        };
+        if sources.len() > KEYS_MAX {
             return Err(format!("ERR a blocking command can wait for at most {KEYS_MAX} keys").into());
         }
-        let permit = server.awaited_keys.clone().try_acquire_many_owned(take.sources.len() as u32).map_err(|_| {
+        let permit = server.awaited_keys.clone().try_acquire_many_owned(sources.len() as u32).map_err(|_| {
             let cause =
                 format!("the blocked clients of one node can wait for at most {AWAITED_KEYS_MAX} keys together");
             ErrorReply::overloaded(&cause)
         })?;
-        let state = &session.client.state;
+        let (state, namespace) = (&session.client.state, session.client.namespace());
         let guarantees = guarantees_of(&resolved, state.guarantees.chosen(), &session.client)?;
         let (confirm, delivered) = oneshot::channel();
         let waiter = Self {
@@ -102,10 +113,13 @@ impl Waiter {
             node,
             receipt: None,
             position: None,
+            age_ms: None,
+            empty_streams: BTreeSet::new(),
             session: Session { authenticated: true, ..Session::new(session.client.clone(), &server.options) },
             unblocked: state.blocked.begin(),
             resolved,
-            take,
+            keys: sources.iter().map(|bytes| Key { namespace, bytes: bytes.clone() }).collect(),
+            timeout,
             server,
             delivered,
             began_us: clock::mono_us(),
@@ -119,18 +133,19 @@ impl Waiter {
     }
 
     /// Runs the command, passes its result to `reply`, and puts back any elements that do not reach the client.
-    pub async fn run(mut self, ticket: u64, budget: Budget, reply: oneshot::Sender<Outcome>) {
-        let mut answer = self.wait(ticket, &budget).await;
+    pub async fn run(mut self, mut awaited: Awaited, ticket: u64, budget: Budget, reply: oneshot::Sender<Outcome>) {
+        let mut answer = self.wait(&mut awaited, ticket, &budget).await;
         self.unblocked.close();
         // The reply of a move has its token already.
-        let lacks_token = self.returns_token() && !(self.take.destination.is_some() && self.has_written);
+        let is_move = matches!(&awaited, Awaited::Elements(take) if take.destination.is_some());
+        let lacks_token = self.returns_token() && !(is_move && self.has_written);
         if let Some(token) = self.sender.guarantees.session.as_ref().filter(|_| lacks_token) {
             answer = answer.map(|frame| token.attach(frame));
         }
         let evidence = Evidence {
             position: self.position,
-            age_ms: None,
-            policies: policies_of(&self.sender.backend, &self.keys()),
+            age_ms: self.age_ms,
+            policies: policies_of(&self.sender.backend, &self.keys),
         };
         if evidence != Evidence::default() {
             self.session.client.state.guarantees.record_evidence(ticket, evidence);
@@ -146,18 +161,17 @@ impl Waiter {
 
     /// Returns true if the command may make serial requests.
     pub fn is_serial(&self) -> bool {
-        self.sender.guarantees.serial == Some(true) || self.keys().iter().any(|key| self.node.is_serial(key))
+        self.sender.guarantees.serial == Some(true) || self.keys.iter().any(|key| self.node.is_serial(key))
     }
 
-    fn keys(&self) -> Vec<Key> {
-        let namespace = self.session.client.namespace();
-        self.take.sources.iter().map(|bytes| Key { namespace, bytes: bytes.clone() }).collect()
+    pub(super) fn has_client_left(&mut self) -> bool {
+        self.delivered.try_recv() != Err(TryRecvError::Empty)
     }
 
     /// Returns the time until the client must get its reply, even if owners do not answer.
-    fn time_left(&self) -> Duration {
+    pub(super) fn time_left(&self) -> Duration {
         let elapsed = Duration::from_micros(clock::mono_us() - self.began_us);
-        self.take.timeout.map_or(Duration::MAX, |timeout| (timeout + GRACE).saturating_sub(elapsed))
+        self.timeout.map_or(Duration::MAX, |timeout| (timeout + GRACE).saturating_sub(elapsed))
     }
 
     /// Returns true if the command may rely on another waiter's read of a key, and that waiter on its own.
@@ -172,10 +186,15 @@ impl Waiter {
         self.resolved.overrides.as_deref().is_some_and(Overrides::has_token)
     }
 
-    async fn wait(&mut self, ticket: u64, budget: &Budget) -> Answer {
-        let (node, keys) = (self.node.clone(), self.keys());
-        let mut place = node.wakeups().join(keys.iter().map(key_hash).collect_tree());
-        self.shares_reads = self.may_share_reads();
+    async fn wait(&mut self, awaited: &mut Awaited, ticket: u64, budget: &Budget) -> Answer {
+        let (node, keys) = (self.node.clone(), self.keys.clone());
+        let mut place = match &*awaited {
+            Awaited::Elements(_) => node.wakeups().join(keys.iter().map(key_hash).collect_tree()),
+            Awaited::Entries(it) => node
+                .wakeups()
+                .join_streams(keys.iter().map(key_hash), it.read.group.as_ref().map(|(name, _)| &name[..])),
+        };
+        self.shares_reads = matches!(*awaited, Awaited::Elements(_)) && self.may_share_reads();
         if self.shares_reads {
             place.skip_empty_keys(clock::mono_us());
             // The node remembers only announced keys, and a busy worker never sleeps.
@@ -183,10 +202,14 @@ impl Waiter {
                 node.announce(&place);
             }
         }
-        let mut timeout = pin!(sleep(self.take.timeout.unwrap_or(Duration::MAX)));
+        let mut timeout = pin!(sleep(self.timeout.unwrap_or(Duration::MAX)));
         let mut pause = POLL_INTERVAL;
         loop {
-            match self.try_keys(&keys, &mut place, ticket, budget).await {
+            let attempt = match &mut *awaited {
+                Awaited::Elements(take) => self.try_keys(take, &keys, &mut place, ticket, budget).await,
+                Awaited::Entries(read) => Box::pin(self.try_streams(read, &keys, &mut place, budget)).await?,
+            };
+            match attempt {
                 Attempt::Finished(answer) => return answer,
                 Attempt::Empty => {}
                 Attempt::Failed => pause = RETRY_PAUSE,
@@ -214,12 +237,19 @@ impl Waiter {
     }
 
     /// Tries the unchecked keys in order. A key whose owners do not answer stays unchecked, and does not hide later keys.
-    async fn try_keys(&mut self, keys: &[Key], place: &mut Place, ticket: u64, budget: &Budget) -> Attempt {
+    async fn try_keys(
+        &mut self,
+        take: &Take,
+        keys: &[Key],
+        place: &mut Place,
+        ticket: u64,
+        budget: &Budget,
+    ) -> Attempt {
         let mut result = Attempt::Empty;
         for key in keys {
             let hash = key_hash(key);
             if place.unchecked.contains(&hash) {
-                match self.try_key(key, place, ticket, budget).await {
+                match self.try_key(take, key, place, ticket, budget).await {
                     Attempt::Empty => _ = place.unchecked.remove(&hash),
                     Attempt::Failed if self.time_left().is_zero() => return Attempt::Failed,
                     Attempt::Failed => result = Attempt::Failed,
@@ -231,18 +261,18 @@ impl Waiter {
     }
 
     /// Reads before it pops, because an empty serial pop is a write, and the client may leave meanwhile.
-    async fn try_key(&mut self, key: &Key, place: &Place, ticket: u64, budget: &Budget) -> Attempt {
+    async fn try_key(&mut self, take: &Take, key: &Key, place: &Place, ticket: u64, budget: &Budget) -> Attempt {
         let (hash, began_us) = (key_hash(key), clock::mono_us());
         place.begin_read(hash, began_us);
-        let probed = self.probe(key).await;
+        let probed = self.probe(take.pop, key).await;
         place.end_read(hash, began_us, probed.as_ref().is_ok_and(is_empty) && self.shares_reads);
-        if self.delivered.try_recv() != Err(TryRecvError::Empty) {
+        if self.has_client_left() {
             return Attempt::Finished(Ok(Frame::NullArray));
         }
         let attempt = match probed {
             Ok(reply) if is_empty(&reply) => Ok(Attempt::Empty),
-            Ok(_) if self.take.destination.is_some() => self.move_element(key, ticket, budget).await,
-            Ok(_) => self.pop(key).await,
+            Ok(_) if take.destination.is_some() => self.move_element(take.pop, key, ticket, budget).await,
+            Ok(_) => self.pop(take.pop, key).await,
             Err(error) => Err(error),
         };
         attempt.inspect_err(|_| place.pass_on(hash)).unwrap_or_else(|error| match error.code_if_not_applied() {
@@ -252,7 +282,7 @@ impl Waiter {
         })
     }
 
-    fn request(&self, key: &Key, op: Op) -> Request {
+    pub(super) fn request(&self, key: &Key, op: Op) -> Request {
         request(&self.sender.backend, key.clone(), op, &self.resolved.terms, 0)
     }
 
@@ -263,14 +293,14 @@ impl Waiter {
         result.map_err(|error| findings.explain(error.into()))
     }
 
-    async fn probe(&mut self, key: &Key) -> Result<Reply, ErrorReply> {
+    async fn probe(&mut self, pop: Pop, key: &Key) -> Result<Reply, ErrorReply> {
         self.node.wakeups().polls.fetch_add(1, Ordering::Relaxed);
-        let (response, _) = self.sender.send(self.request(key, self.take.pop.probe()), &Arc::default()).await;
+        let (response, _) = self.sender.send(self.request(key, pop.probe()), &Arc::default()).await;
         self.record(response)
     }
 
-    async fn pop(&mut self, key: &Key) -> Result<Attempt, ErrorReply> {
-        let (request, source) = (self.request(key, self.take.pop.op()), Source::from(self.take.pop.side));
+    async fn pop(&mut self, wanted: Pop, key: &Key) -> Result<Attempt, ErrorReply> {
+        let (request, source) = (self.request(key, wanted.op()), Source::from(wanted.side));
         let pop = OpenPop::new(self.sender.clone(), request, source, &self.server.pops)?;
         let (first, _) = self.sender.send(pop.first_attempt(), &Arc::default()).await;
         let (time_left, delivered, unblocked) = (self.time_left(), &mut self.delivered, &mut self.unblocked);
@@ -288,11 +318,17 @@ impl Waiter {
             return Ok(Attempt::Empty);
         }
         (self.taken, self.has_written) = (pop.map(|pop| (pop, elements.clone())), true);
-        Ok(Attempt::Finished(Ok(self.take.pop.frame(key.bytes.clone(), elements))))
+        Ok(Attempt::Finished(Ok(wanted.frame(key.bytes.clone(), elements))))
     }
 
     /// Runs a move like its non-blocking form. It needs no recovery, because the element is always in one of the lists.
-    async fn move_element(&mut self, source: &Key, ticket: u64, budget: &Budget) -> Result<Attempt, ErrorReply> {
+    async fn move_element(
+        &mut self,
+        pop: Pop,
+        source: &Key,
+        ticket: u64,
+        budget: &Budget,
+    ) -> Result<Attempt, ErrorReply> {
         let (node, client) = (self.sender.backend.clone(), self.session.client.clone());
         let running = match single(&self.resolved, &mut self.session, &self.server, &node)? {
             Dispatched::Unit(unit) => unit.start(node, self.server.clone(), client, ticket, budget.detached()),
@@ -305,7 +341,7 @@ impl Waiter {
             Ok(Frame::Array(with_token)) if with_token.first() == Some(&Frame::Null) => Attempt::Empty,
             Err(error) if error.is_transient() => Attempt::Failed,
             // Only a destination of another type ends the wait, so the source must still be a list.
-            Err(error) if error.code == Code::WrongType && is_empty(&self.probe(source).await?) => Attempt::Empty,
+            Err(error) if error.code == Code::WrongType && is_empty(&self.probe(pop, source).await?) => Attempt::Empty,
             answer => {
                 self.has_written = mutation;
                 Attempt::Finished(answer)

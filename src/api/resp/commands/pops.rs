@@ -42,7 +42,7 @@ pub(super) const COMMANDS: &[Command] = &[
 
 pub(super) const TASKS: &[task::Entry] =
     &[(&["blmpop", "bzmpop", "blpop", "brpop", "bzpopmin", "bzpopmax", "blmove", "brpoplpush"], |call, plan| {
-        Ok(Task::Blocking(Box::new(Take::parse(call.name, call.arguments)?), plan))
+        Ok(Task::Blocking(Box::new(task::Awaited::Elements(Take::parse(call.name, call.arguments)?)), plan))
     })];
 
 const fn keys_to(last: i64, command: Command) -> Command {

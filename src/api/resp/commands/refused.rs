@@ -13,26 +13,6 @@ pub(super) const REFUSED: &[(&[&str], &str)] = &[
         &["GEOADD", "GEOPOS", "GEODIST", "GEOHASH", "GEOSEARCH", "GEOSEARCHSTORE", "GEORADIUS", "GEORADIUSBYMEMBER"],
         "positions are not indexed: store a geohash as the score of a sorted set",
     ),
-    (
-        &[
-            "XADD",
-            "XLEN",
-            "XRANGE",
-            "XREVRANGE",
-            "XREAD",
-            "XREADGROUP",
-            "XDEL",
-            "XTRIM",
-            "XGROUP",
-            "XACK",
-            "XCLAIM",
-            "XAUTOCLAIM",
-            "XINFO",
-            "XPENDING",
-            "XSETID",
-        ],
-        "a stream needs one order of its entries: use a list, or a hash with time-ordered fields (UUIDv7)",
-    ),
     (&["MONITOR"], "each node sees only a part of the commands: use SLOWLOG, metrics or traces"),
     (&["FUNCTION", "FCALL", "FCALL_RO"], "function libraries are not stored: use EVAL or EVALSHA"),
     (
@@ -73,7 +53,7 @@ mod tests {
         for name in REFUSED.iter().flat_map(|(names, _)| *names) {
             assert!(super::super::find(name.as_bytes()).is_none(), "{name}");
         }
-        assert!(reason(b"xadd").expect("refused").starts_with("ERR XADD is not supported: a stream needs"));
+        assert!(reason(b"geoadd").expect("refused").starts_with("ERR GEOADD is not supported: positions"));
         assert!(reason(b"nonsense").is_none());
     }
 }

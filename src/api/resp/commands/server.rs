@@ -233,13 +233,20 @@ fn key_specs(command: &Command) -> Vec<Frame> {
         let fields = fields.iter().map(|(name, value)| (*name, Frame::Integer(*value))).collect();
         Frame::map(vec![("type", Frame::text(kind)), ("spec", Frame::map(fields))])
     };
-    let spec = |index: i64, find_keys: Frame| {
+    let spec = |begin_search: Frame, find_keys: Frame| {
         Frame::map(vec![
             ("flags", Frame::Set(vec![Frame::Simple(access), Frame::Simple("access")])),
-            ("begin_search", search("index", &[("index", index)])),
+            ("begin_search", begin_search),
             ("find_keys", find_keys),
         ])
     };
+    if command.lists_streams() {
+        let start = Frame::Integer(if command.has(WRITE) { 4 } else { 1 });
+        let keyword = Frame::map(vec![("keyword", Frame::text("STREAMS")), ("startfrom", start)]);
+        let begin_search = Frame::map(vec![("type", Frame::text("keyword")), ("spec", keyword)]);
+        return vec![spec(begin_search, search("range", &[("lastkey", -1), ("keystep", 1), ("limit", 2)]))];
+    }
+    let spec = |index: i64, find_keys: Frame| spec(search("index", &[("index", index)]), find_keys);
     let (first, last, step) = command.keys;
     // A key spec gives the last key relative to the first, or relative to the end if negative.
     let range = [("lastkey", if last < 0 { last } else { last - first }), ("keystep", step), ("limit", 0)];

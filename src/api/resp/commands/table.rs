@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::{
     acl, bits, client, cluster, copy, counters, databases, feed, hashes, hyperloglog, info, keys, lists, observability,
-    pops, pubsub, refused, scan, scripting, sentinel, server, setrange, sets, sorted_algebra, sorted_sets, strings,
-    tidewater, transactions,
+    pops, pubsub, refused, scan, scripting, sentinel, server, setrange, sets, sorted_algebra, sorted_sets,
+    stream_groups, stream_reads, streams, strings, tidewater, transactions,
 };
 use crate::api::resp::context::{Command, find_in};
 use crate::api::resp::protocol::error::Refusal;
@@ -24,6 +24,9 @@ static ALL: LazyLock<Vec<&'static Command>> = LazyLock::new(|| {
         sorted_algebra::COMMANDS,
         lists::COMMANDS,
         pops::COMMANDS,
+        streams::COMMANDS,
+        stream_reads::COMMANDS,
+        stream_groups::COMMANDS,
         bits::COMMANDS,
         hyperloglog::COMMANDS,
         keys::COMMANDS,
@@ -53,6 +56,7 @@ static ALL: LazyLock<Vec<&'static Command>> = LazyLock::new(|| {
 static BUILDERS: LazyLock<Vec<Option<Builder>>> = LazyLock::new(|| {
     let families = [
         pops::TASKS,
+        stream_reads::TASKS,
         databases::TASKS,
         feed::TASKS,
         pubsub::TASKS,

@@ -13,7 +13,6 @@ use crate::api::resp::client_state::Deferred;
 use crate::api::resp::cluster::redirect;
 use crate::api::resp::dispatch::{self, Resolved};
 use crate::api::resp::execute;
-use crate::api::resp::flags::BLOCKING;
 use crate::api::resp::keys::flush;
 use crate::api::resp::limits::memory::{self, Threshold};
 use crate::api::resp::plan::{Plan, RequestOptions};
@@ -99,7 +98,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.observer.begin(resolved);
             return Ok((Action::Reply(reply), terms));
         }
-        let waits = resolved.command.has(BLOCKING) && !self.session.in_transaction && backend.member().is_some();
+        let waits = resolved.waits() && !self.session.in_transaction && backend.member().is_some();
         if !waits && self.transaction.handles(&resolved, &self.session, backend) {
             self.observer.begin(resolved.clone());
             return self.prepare_unit(resolved, bytes);
@@ -132,9 +131,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Ok(match task {
             Task::Plan(Plan::Now(reply)) => Action::Reply(reply),
             Task::Plan(plan) => Action::Run(Runnable::Plan(plan)),
-            Task::Blocking(take, plan) => match backend.member() {
+            Task::Blocking(awaited, plan) => match backend.member() {
                 Some(node) => {
-                    let (job, wait) = self.blocking_job(resolved.clone(), *take, node.shared())?;
+                    let (job, wait) = self.blocking_job(resolved.clone(), *awaited, node.shared())?;
                     Action::Run(Runnable::Blocking(job, wait, redirect::slot_of(&plan)))
                 }
                 None => Action::Run(Runnable::Plan(plan)),

@@ -12,9 +12,9 @@ use crate::api::resp::blocking::Waiter;
 use crate::api::resp::dispatch::Resolved;
 use crate::api::resp::flags::ISOLATED;
 use crate::api::resp::limits::memory::Threshold;
-use crate::api::resp::pop::Take;
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{ErrorReply, Outcome};
+use crate::api::resp::task::Awaited;
 use crate::api::resp::unit::transaction::single;
 use crate::host::member::Member;
 use crate::host::runtime;
@@ -29,7 +29,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     pub(super) fn blocking_job(
         &mut self,
         resolved: Resolved,
-        take: Take,
+        awaited: Awaited,
         node: Arc<dyn Member>,
     ) -> Result<(Job, Wait), ErrorReply> {
         if resolved.command.has(ISOLATED) {
@@ -37,11 +37,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             single(&resolved, &mut self.session, &self.server, &self.backend)?;
         }
         let (waiter, confirm) =
-            Waiter::new(resolved, take, &self.session, self.server.clone(), self.backend.clone(), node.clone())?;
+            Waiter::new(resolved, &awaited, &self.session, self.server.clone(), self.backend.clone(), node.clone())?;
         let wait = Wait { confirm: Some(confirm), is_serial: waiter.is_serial() };
         let job: Job = Box::new(move |ticket, budget| {
             let (reply, done) = oneshot::channel();
-            runtime::spawn(in_current_scope(waiter.run(ticket, budget, reply)));
+            runtime::spawn(in_current_scope(waiter.run(awaited, ticket, budget, reply)));
             Box::pin(async move {
                 done.await.unwrap_or_else(|_| {
                     let answer = node.lost(true).result.map(|_| Frame::NullArray).map_err(ErrorReply::from);

@@ -3,7 +3,7 @@
 //! `scanner` reads pages of keys from many partitions at once.
 //! `key_scan` lists the keys, and `scan_types` filters them by type. `flush` deletes the keys that a scan finds, and `keyspace`
 //! counts them for `INFO`. Within one key, `paged_read` reads or deletes a whole collection, and `paged_removal` shortens a
-//! long list. `flush_barrier` keeps a flush from splitting another command.
+//! long list. `paged_stream` does both for a stream. `flush_barrier` keeps a flush from splitting another command.
 
 pub(super) mod flush;
 pub(super) mod flush_barrier;
@@ -11,5 +11,6 @@ pub(super) mod key_scan;
 pub(super) mod keyspace;
 pub mod paged_read;
 pub(super) mod paged_removal;
+pub(super) mod paged_stream;
 pub(super) mod scan_types;
 pub(in crate::api) mod scanner;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use crate::api::backend::{Backend, Through};
 use crate::api::resp::keys::paged_removal;
+use crate::api::resp::keys::paged_stream::Paged;
 use crate::api::resp::limits::budget::{BYTES_MAX, Budget, ENTRIES_MAX};
 use crate::data::consistency::Receipt;
 use crate::data::list::{self, End, ListOp};
@@ -27,6 +28,7 @@ pub fn is_whole(op: &Op) -> bool {
     matches!(op, Op::SetMembers | Op::SetLength | Op::HashAll | Op::HashLength | Op::Delete)
         || list_range(op).is_some()
         || paged_removal::applies(op)
+        || Paged::of(op).is_some()
 }
 
 /// Returns the indexes of an `LRANGE`.
@@ -42,6 +44,9 @@ pub async fn submit<B: Backend>(backend: &B, request: Request, budget: &Budget) 
     let is_delete = matches!(request.op, Op::Delete);
     if paged_removal::applies(&request.op) {
         return Box::pin(paged_removal::submit(backend, request, &budget.hung_up)).await;
+    }
+    if let Some(paged) = Paged::of(&request.op) {
+        return Box::pin(paged.submit(backend, request, budget)).await;
     }
     if is_whole(&request.op) && !is_delete {
         return Box::pin(read_pages(backend, request, budget, true)).await;
@@ -61,8 +66,13 @@ pub(in crate::api::resp) async fn submit_unpaged<B: Backend>(
     request: Request,
     budget: &Budget,
 ) -> Option<Response> {
+    let paged = Paged::of(&request.op);
+    // The steps of a group's operation may be too large for one serial unit together, so each commits by itself.
+    if let Some(paged @ (Paged::Trim(_) | Paged::Group)) = paged {
+        return Some(Box::pin(paged.submit(backend, request, budget)).await);
+    }
     let response = match request.op {
-        Op::Delete => backend.submit(request, &budget.hung_up).await,
+        ref op if matches!(op, Op::Delete) || paged.is_some() => backend.submit(request, &budget.hung_up).await,
         ref op if paged_removal::applies(op) => return Some(backend.submit(request, &budget.hung_up).await),
         _ => read_pages(backend, request, budget, false).await,
     };

@@ -153,6 +153,7 @@ impl Budget {
             Op::Get => self.value_bytes_max,
             // These are read in pages, and the last entry of a page can exceed the page size.
             Op::SetMembers | Op::HashAll => self.value_bytes_max.saturating_add(PAGE_BYTES),
+            _ if carried_type(op) == Some(Type::Stream) => self.value_bytes_max.saturating_add(8 * PAGE_BYTES),
             _ if op.is_read() && matches!(carried_type(op), Some(Type::SortedSet | Type::List)) => {
                 self.value_bytes_max.saturating_add(PAGE_BYTES)
             }

@@ -11,6 +11,7 @@ use super::step::{ReadyCommand, Work};
 use crate::api::backend::{Backend, has_bug};
 use crate::api::resp::execute::{self, action_request, send_action};
 use crate::api::resp::guarantees::Guarantees;
+use crate::api::resp::keys::paged_stream::Paged;
 use crate::api::resp::keys::{paged_read, paged_removal};
 use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::pop::Source;
@@ -69,7 +70,9 @@ impl Runner {
             step.order == Order::Eventual && step.guarantees.promise().is_none() && step.guarantees.if_equal.is_none();
         // The owner confirms nothing at level `one`, nor for a possible retry.
         let is_confirmed = step.terms.consistency.read != Level::Count(1) && step.terms.op_id.is_none();
-        let is_single = Source::of(op).is_none() && !(op.is_read() && paged_read::is_whole(op));
+        let is_single = Source::of(op).is_none()
+            && Paged::of(op) != Some(Paged::Group)
+            && !(op.is_read() && paged_read::is_whole(op));
         let may_run = self.backend.has_version_9()
             && !has_policy(&self.backend, key)
             && step.keeps_level(&self.backend, key)

@@ -25,6 +25,7 @@ use crate::data::failure;
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, KeyLocation, Op, Reply, Response};
 use crate::data::path::key_hash;
+use crate::data::stream_group::GroupReply;
 use crate::host::access::Caller;
 use crate::host::clock::mono_us;
 use crate::host::handle::Handle;
@@ -34,7 +35,7 @@ use crate::node::coordinator::unit::bundle::{Interpreter, Wave};
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::layout::Layout;
 use crate::wire::bundle::{BYTES_MAX, COMMANDS_MAX, Decline};
-use crate::wire::carriers::op::quick_length;
+use crate::wire::carriers::op::{is_group_op, quick_length};
 use crate::wire::codec;
 use crate::wire::message::Collection;
 use crate::wire::proxy::{Delegation, ScriptCall};
@@ -284,7 +285,7 @@ impl Run<'_> {
             Op::HashLength => quick_length(Collection::Fields),
             op => paged_removal::failing_early(op),
         };
-        let is_pop = Source::of(&op).is_some();
+        let (is_pop, is_of_group) = (Source::of(&op).is_some(), is_group_op(&op));
         let wave = if is_pop {
             Wave::Second
         } else if op.only_removes() {
@@ -308,6 +309,7 @@ impl Run<'_> {
             _ if self.taken.len() > COMMANDS_MAX => None,
             // The collection must be counted in pages.
             Ok(Reply::Value(None)) if is_count => None,
+            Ok(reply) if is_of_group && matches!(GroupReply::of(&reply), Some(GroupReply::Partial { .. })) => None,
             Ok(reply) if is_whole => Some(Ok(paged_read::sorted(reply))),
             result => Some(result),
         }

@@ -58,6 +58,7 @@ use exec::Exec;
 pub(super) use interpreter::host_scripts;
 pub(crate) use interpreter::lane_interpreter;
 use order::{Order, common_slot};
+pub(super) use route::outside_unit;
 use runner::{Isolation, Runner};
 pub(super) use step::guarantees_of;
 use step::{ReadyCommand, Work};

@@ -11,6 +11,7 @@ use super::locks::LockRoute;
 use super::order::has_policy;
 use super::serial::SerialRoute;
 use crate::api::backend::Backend;
+use crate::api::resp::context::Server;
 use crate::api::resp::pop::Source;
 use crate::api::resp::recovery::OpenPop;
 use crate::api::resp::sender::{Sender, refused};
@@ -37,11 +38,16 @@ pub(super) enum Route {
 }
 
 #[derive(Clone)]
-pub(super) struct Routed {
+pub(in crate::api::resp) struct Routed {
     pub sender: Sender,
-    pub route: Route,
+    pub(super) route: Route,
     /// The server's permits for pops.
     pub pops: Arc<Semaphore>,
+}
+
+/// Returns a backend that adds only the guarantees of `sender`.
+pub(in crate::api::resp) fn outside_unit(sender: Sender, server: &Server) -> Routed {
+    Routed { sender, route: Route::Direct, pops: server.pops.clone() }
 }
 
 impl Routed {
@@ -72,7 +78,7 @@ impl Routed {
     }
 
     /// Gives up a dispensable lock and sends the request again, if the cluster has failed its `first` attempt.
-    pub async fn repeat(
+    pub(super) async fn repeat(
         &self,
         locks: &LockRoute,
         request: Request,
