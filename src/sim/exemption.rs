@@ -86,6 +86,10 @@ exemptions! {
     PoppedTwice = "popped_twice", Manual("data-types.md", "Lists");
     /// The length of a long list is wrong.
     EstimatedLength = "estimated_length", Manual("data-types.md", "Lists");
+    /// An entry arrives behind one with a higher ID, through a second coordinator or at a weak read level.
+    LateEntry = "late_entry", Manual("streams.md", "Guarantees");
+    /// Two coordinators deliver one entry to a consumer group.
+    DeliveredTwice = "delivered_twice", Manual("streams.md", "Guarantees");
     /// A range omits a member whose score is changing.
     InexactRange = "inexact_range", Manual("data-types.md", "Sorted sets");
     /// A session reads stale data of a key that its token no longer remembers exactly.
@@ -158,6 +162,7 @@ mod tests {
             "data-types.md",
             "failures.md",
             "redis-compatibility.md",
+            "streams.md",
             "transactions-and-scripts.md"
         );
         for exemption in Exemption::ALL {

@@ -11,8 +11,9 @@
 //! | `U` | like `G` under a policy, of which most reads opt out |
 //! | `A`, `B` | a string and a set with plain writes, which are read with a maximum age |
 //! | `Q`, `R`, `X` | lists (`list_load`) |
+//! | `E`, `I`, `H`, `Y` | streams (`stream_load`) |
 //! | `F` | not a key: fallback levels and policies with levels (`policy_load`) |
-//! | `M`, `D`, `T` | not keys: Redis clients (`redis`) |
+//! | `M`, `D`, `T`, `J`, `K` | not keys: Redis clients (`redis`) |
 
 use std::collections::BTreeMap;
 
@@ -21,6 +22,7 @@ use bytes::Bytes;
 use super::load;
 use super::plan::{Kind, Plan};
 use super::random::Random;
+use super::stream_load;
 use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
 use crate::data::id::Namespace;
@@ -29,7 +31,7 @@ use crate::data::terms::Terms;
 use crate::ring::policy::Policy;
 
 /// The letters of the keys whose serial commands are replayed on a model.
-pub(crate) const SERIAL_KEYS: &[u8] = b"SLNCPWR";
+pub(crate) const SERIAL_KEYS: &[u8] = b"SLNCPWRH";
 
 pub(crate) fn has_levels(plan: &Plan) -> bool {
     plan.kinds.iter().any(u8::is_ascii_uppercase)
@@ -65,7 +67,7 @@ pub(crate) struct Script<'a> {
     /// The index of the first request in the history. It makes values unique.
     pub number: usize,
     pub wall_ms: u64,
-    /// The client's latest reply to a read of each key.
+    /// The client's latest reply to a read of each key, or to any command on a stream.
     pub read: &'a BTreeMap<Key, Reply>,
     /// True once every member has the policies.
     pub has_policies: bool,
@@ -78,6 +80,7 @@ impl Script<'_> {
             b'W' if self.random.chance(300_000) => self.after_plain_write(slot),
             b'W' if self.random.chance(300_000) => self.after_serial_write(slot),
             b'Q' | b'R' | b'X' => vec![self.on_list(key(kind, slot))],
+            _ if stream_load::KINDS.contains(&kind) => vec![self.on_stream(key(kind, slot))],
             b'A' | b'B' => vec![self.bounded(key(kind, slot))],
             b'U' if !self.has_policies => vec![self.serial(key(b'S', slot))],
             b'V' | b'G' | b'U' => (0..self.random.between(1, 3)).map(|_| self.in_session(key(kind, slot))).collect(),

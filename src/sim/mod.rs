@@ -34,6 +34,7 @@ mod policy_load;
 pub mod random;
 mod redis;
 pub mod shrink;
+mod stream_load;
 pub mod summary;
 pub(crate) mod swarm;
 pub mod trace;
@@ -178,6 +179,7 @@ impl Scenario {
             | Aim::SortedSetMoves
             | Aim::SerialMoves
             | Aim::SessionMoves
+            | Aim::StreamMoves
             | Aim::ListMoves => Layouts::Changing,
             Aim::Backups if world::resizes(seed, &plan) => Layouts::Changing,
             Aim::LostRecords => Layouts::ChangingOnce,
@@ -261,7 +263,12 @@ fn heal(world: &mut World, options: &SimOptions) -> u64 {
     {
         world.violate("roll_call", message);
     }
-    // The final reads wrote a few no-op entries, so wait for convergence again. Skip the slow wait for idleness, which
+    if world.violation.is_none()
+        && let Err(message) = check::streams::drain_and_check(world)
+    {
+        world.violate("streams", message);
+    }
+    // The final reads wrote a few entries, so wait for convergence again. Skip the slow wait for idleness, which
     // was just checked.
     let until_us = world.now_us + options.level_within_us;
     while world.violation.is_none()

@@ -18,7 +18,7 @@ use crate::ring::policy::Policy;
 /// The letters of the keys that a client uses when it draws `F`.
 pub(crate) const OWN_KEYS: &[u8] = b"crsh";
 /// The letters of the keys whose checkers allow any consistency.
-const ELIGIBLE: &[u8] = b"cdtrsfmhiuvxzwpgyVGABQ";
+const ELIGIBLE: &[u8] = b"cdtrsfmhiuvxzwpgyVGABQY";
 
 const ONE: Level = Level::Count(1);
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::plan::{Aim, Fault, Kind, NetworkConditions, Plan};
 use super::random::Random;
-use super::redis::{FLUSHES, is_redis};
+use super::redis::{FEED, FLUSHES, is_redis};
 use super::{Checks, Layouts, Scenario};
 
 /// Each workload, with the letters of its keys (`load`, `typed_load`, `level_load`, `redis`).
@@ -31,6 +31,9 @@ const WORKLOADS: [(&str, &[u8]); 17] = [
     ("fallbacks", b"F"),
 ];
 
+/// The workloads that fewer seeds have, so that enough seeds remain for the older cluster versions.
+const RARE_WORKLOADS: [(&str, &[u8]); 2] = [("streams", b"EEIHYJ"), ("feed", &[FEED])];
+
 /// The aims whose plans take any workload and any further fault. The checkers of the others rely on their exact plans.
 const BASES: [Aim; 8] =
     [Aim::Usual, Aim::Usual, Aim::FullSyncs, Aim::Hints, Aim::Removals, Aim::Retries, Aim::Stalls, Aim::Absences];
@@ -38,6 +41,7 @@ const BASES: [Aim; 8] =
 /// The shares of the seeds, in parts per million, that run one aim as it is, and that have each feature.
 const AIMED_PPM: u32 = 250_000;
 const WORKLOAD_PPM: u32 = 250_000;
+const RARE_WORKLOAD_PPM: u32 = 200_000;
 const FAULT_PPM: u32 = 300_000;
 const SHORT_PAUSES_PPM: u32 = 300_000;
 const MOVES_PPM: u32 = 250_000;
@@ -76,6 +80,8 @@ pub(crate) fn draw_for_nodes(seed: u64, hurt_us: u64, nodes: usize) -> Scenario 
 fn combine(random: &Random, draw: &mut Random, hurt_us: u64) -> Scenario {
     let mut kinds = draw.pick(&WORKLOADS).1.to_vec();
     kinds.extend(WORKLOADS.iter().filter(|_| draw.chance(WORKLOAD_PPM)).flat_map(|(_, letters)| *letters));
+    let rare = &mut random.fork("workloads");
+    kinds.extend(RARE_WORKLOADS.iter().filter(|_| rare.chance(RARE_WORKLOAD_PPM)).flat_map(|(_, letters)| *letters));
     // Redis clients send serial commands, so the run must have their cluster version and stay within their limits.
     kinds.extend(kinds.iter().any(is_redis).then_some(b'W'));
     kinds.extend((kinds.iter().any(is_redis) && random.fork("flushes").chance(FLUSHES_PPM)).then_some(FLUSHES));
@@ -145,7 +151,11 @@ fn add_short_pauses(plan: &mut Plan, draw: &mut Random) {
 /// Returns the coverage counters that show which workloads a plan has.
 pub(super) fn workloads_of(plan: &Plan) -> impl Iterator<Item = String> {
     let is_on = |letters: &[u8]| plan.kinds.contains(&letters[0]);
-    WORKLOADS.iter().filter(move |(_, letters)| is_on(letters)).map(|(name, _)| format!("workload_{name}"))
+    WORKLOADS
+        .iter()
+        .chain(&RARE_WORKLOADS)
+        .filter(move |(_, letters)| is_on(letters))
+        .map(|(name, _)| format!("workload_{name}"))
 }
 
 /// The pairs of features that have occurred in the same run.
@@ -155,7 +165,7 @@ pub(crate) struct Meetings(BTreeSet<(usize, usize)>);
 impl Meetings {
     /// Returns the coverage counter of each feature.
     fn features() -> Vec<String> {
-        let workloads = WORKLOADS.iter().map(|(name, _)| format!("workload_{name}"));
+        let workloads = WORKLOADS.iter().chain(&RARE_WORKLOADS).map(|(name, _)| format!("workload_{name}"));
         let faults = Kind::ALL.iter().map(|kind| format!("fault_{}", kind.name()));
         workloads.chain(faults).chain(["sim_phase_switch", "sim_backups_made"].map(String::from)).collect()
     }

@@ -53,6 +53,8 @@ pub fn run_new_swarm_seeds(count: u64) {
     assert!(checked * 10 >= all * 9, "the fate of only {checked} of {all} writes and removals was checked");
     for met in [
         "workload_redis",
+        "workload_streams",
+        "workload_feed",
         "sim_redis_answers",
         "sim_phase_switch",
         "sim_backups_made",

@@ -47,7 +47,8 @@ pub struct SimArgs {
     /// Scenario family: usual (a mix of all faults), or a focus on one of full_syncs, hints, removals, old_disks,
     /// lost_sources, retries, absences, stalls, resets, deadlines, limiters, partitions, lost_copies,
     /// sorted_sets, sorted_set_moves, units, unit_moves, backups, outages, refills, moves, lost_records, serial,
-    /// serial_moves, staleness, sessions, session_moves, turns, lists, list_moves, fallbacks or tail
+    /// serial_moves, staleness, sessions, session_moves, turns, lists, list_moves, fallbacks, tail, streams,
+    /// stream_moves or feed
     #[arg(long, value_name = "FAMILY", default_value = "usual", value_parser = aim)]
     pub aim: Aim,
     /// Inject a known bug into the nodes to check that the simulator detects it; an unknown name lists all bugs

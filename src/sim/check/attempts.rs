@@ -8,6 +8,7 @@ use crate::data::list::ListOp;
 use crate::data::operation::{FlagOp, HashOp, Operation, SetOp};
 use crate::data::provenance::OperationTag;
 use crate::data::sorted::{ScoreRule, SortedOp};
+use crate::data::stream::StreamOp;
 use crate::sim::exemption::Exemption;
 use crate::sim::history::{Call, End};
 use crate::sim::ledger::{Change, is_marker};
@@ -64,6 +65,7 @@ fn adds_entries(write: &Call) -> bool {
         | Operation::Hash(HashOp::Set { .. })
         | Operation::Flag(FlagOp::Set(true))
         | Operation::Siblings(_)
+        | Operation::Stream(StreamOp::Add { .. })
         | Operation::List(ListOp::Push { .. } | ListOp::Insert { .. }) => true,
         Operation::Sorted(SortedOp::Add { rule, .. }) => *rule == ScoreRule::ALWAYS,
         _ => false,

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::Look;
 use super::attempts::is_acknowledged;
+use super::streams::id_at;
 use crate::data::clock::Stamp;
 use crate::data::collect::CollectTree;
 use crate::data::id::OpId;
@@ -39,7 +40,7 @@ pub(super) struct Entry<'a> {
 enum Slot<'a> {
     Row(&'a Path),
     Increment,
-    /// The number of a list element or sibling, whose path can differ between attempts.
+    /// The number of a list element, stream entry or sibling, whose path can differ between attempts.
     Element(usize),
 }
 
@@ -49,7 +50,7 @@ pub(super) fn path(copy: &Change) -> &Path {
 }
 
 pub(super) fn is_element(path: &Path) -> bool {
-    matches!(Type::of_path(path), Some(Type::List | Type::Siblings))
+    matches!(Type::of_path(path), Some(Type::List | Type::Siblings)) || id_at(path).is_some()
 }
 
 pub(super) fn string_path() -> Path {
@@ -61,12 +62,13 @@ impl<'a> Entry<'a> {
     pub fn all_of(world: &'a World, write: &'a Call) -> Vec<Self> {
         let mut slots = BTreeMap::<Slot, Vec<&Change>>::new();
         let mut elements = BTreeMap::<(usize, u64), usize>::new();
-        let adds = !write.op().only_removes();
+        // A removal from a stream may write its head.
+        let adds = |it: &Change| !write.op().only_removes() || Type::of_path(path(it)) == Some(Type::Stream);
         for change in world
             .ghost
             .ledger
             .changes_of(write.op_id())
-            .filter(|it| adds && it.log.puts && it.log.key == write.request.key)
+            .filter(|it| it.log.puts && adds(it) && it.log.key == write.request.key)
         {
             let path = path(change);
             let slot = match path.component {

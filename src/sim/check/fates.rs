@@ -14,7 +14,7 @@
 
 use std::collections::BTreeSet;
 
-use super::attempts::{has_one_effect, is_old, may_drop_element};
+use super::attempts::{has_one_effect, is_acknowledged, is_old, may_drop_element};
 use super::entries::{self, Entry, Evidence, is_element, path};
 use super::inheritance::Inheritance;
 use super::{Look, Objects, is_lost};
@@ -192,7 +192,15 @@ impl<'a> Checker<'a> {
                     .flat_map(|copy| evidence.removals_by_others(copy))
                     .filter_map(|it| evidence.writer(it))
                     .any(|pop| may_drop_element(world, pop));
-        if is_exempt {
+        // One attempt of an `XADD` with a trim can write its entry, and another only the head.
+        let has_other_rows = acknowledged.is_none()
+            && Type::of_path(path(copy)) == Some(Type::Stream)
+            && world
+                .ghost
+                .ledger
+                .changes_of(write.op_id())
+                .any(|it| it.log.puts && !is_marker(&it.log) && is_acknowledged(world, write, it));
+        if is_exempt || world.exempts(Exemption::RepeatedWrite, write, has_other_rows) {
             return Ok(false);
         }
         let removals = Vec::from_iter(entry.copies.iter().flat_map(|copy| world.ghost.ledger.removals_of(copy.dot)));

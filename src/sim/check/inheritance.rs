@@ -153,7 +153,7 @@ fn must_know(evidence: &Evidence, write: &Call, copy: &Change, change: &Change) 
         };
         !receipt.duplicate
             && !receipt.is_degraded()
-            && matches!(decoded.operation(write.op()), Operation::Sorted(_) | Operation::List(_))
+            && matches!(decoded.operation(write.op()), Operation::Sorted(_) | Operation::List(_) | Operation::Stream(_))
             && !any_view_between(world, write.begun_us, write.ended_us, can_avoid)
     };
     let has_asked = || match is_checked_by_owners {

@@ -54,6 +54,8 @@ pub mod sets;
 pub mod siblings;
 pub(crate) mod snapshots;
 pub(crate) mod sorted_sets;
+mod stream_model;
+pub(crate) mod streams;
 pub(crate) mod units;
 pub(crate) mod votes;
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::stream_model::Stream;
 use crate::data::collect::CollectTree;
 use crate::data::decimal::Decimal;
 use crate::data::failure::{Failure, Invalid};
@@ -11,14 +12,17 @@ use crate::data::list::{End, ListOp, positions_reply};
 use crate::data::op::{Condition, Op, Reply, RequestError, SetExpiry};
 use crate::data::types::Type;
 use crate::sim::list_load::list_op;
+use crate::sim::stream_load::{group_action, stream_op};
+use crate::wire::carriers::reply::stream_reply;
 
-/// At most one of `text`, `members`, `fields` and `elements` is not empty.
+/// At most one of `text`, `members`, `fields`, `elements` and `stream` is not empty.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct Model {
     text: Option<Bytes>,
     members: BTreeSet<Bytes>,
     fields: BTreeMap<Bytes, Bytes>,
     elements: Vec<Bytes>,
+    stream: Stream,
     expiry_ms: Option<u64>,
 }
 
@@ -33,13 +37,19 @@ impl Model {
     }
 
     fn exists(&self) -> bool {
-        self.text.is_some() || !self.members.is_empty() || !self.fields.is_empty() || !self.elements.is_empty()
+        self.text.is_some()
+            || !self.members.is_empty()
+            || !self.fields.is_empty()
+            || !self.elements.is_empty()
+            || self.stream.exists
     }
 
-    pub fn run(&mut self, op: &Op, if_equal: Option<&Bytes>) -> Result<Reply, RequestError> {
-        let on_list = list_op(op);
+    pub fn run(&mut self, op: &Op, if_equal: Option<&Bytes>, time_ms: u64) -> Result<Reply, RequestError> {
+        let (on_list, on_stream, on_group) = (list_op(op), stream_op(op), group_action(op));
         let has_type = match op {
-            _ if on_list.is_some() || *op == Op::Kind => !self.elements.is_empty(),
+            _ if on_list.is_some() => !self.elements.is_empty(),
+            _ if on_stream.is_some() || on_group.is_some() => self.stream.exists,
+            Op::Kind => !self.elements.is_empty() || self.stream.exists,
             Op::Exists | Op::Delete | Op::Deadline | Op::SetDeadline { .. } => true,
             Op::Set { old: false, .. } if if_equal.is_none() => true,
             Op::Get | Op::Set { .. } | Op::GetDelete | Op::Increment { .. } => self.text.is_some(),
@@ -49,9 +59,11 @@ impl Model {
         if self.exists() && !has_type {
             return Err(RequestError::WrongType);
         }
-        let reply = match on_list {
-            Some(op) => apply_to_list(&mut self.elements, op).map_err(Failure::Invalid)?,
-            None => self.apply(op, if_equal),
+        let reply = match (on_list, on_stream, on_group) {
+            (Some(op), ..) => apply_to_list(&mut self.elements, op).map_err(Failure::Invalid)?,
+            (_, Some(op), _) => self.stream.apply(op, time_ms)?,
+            (.., Some(action)) => stream_reply(&self.stream.apply_to_group(action)),
+            _ => self.apply(op, if_equal),
         };
         self.expiry_ms = self.expiry_ms.filter(|_| self.exists());
         Ok(reply)
@@ -61,7 +73,8 @@ impl Model {
         let (exists, count) = (self.exists(), |count: usize| Reply::Integer(count as i64));
         match op {
             Op::Exists => Reply::Bool(exists),
-            // Only the final reads of a list ask for the type.
+            // Only the final reads of a list or a stream ask for the type.
+            Op::Kind if self.stream.exists => Type::reply(vec![Type::Stream], true),
             Op::Kind => Type::reply(Vec::from_iter(exists.then_some(Type::List)), true),
             Op::Delete => Reply::Bool(std::mem::take(self).exists()),
             Op::Deadline => Reply::Deadline(exists.then_some(self.expiry_ms)),

@@ -179,7 +179,7 @@ fn replay(world: &World, key: &Key, events: &[&Event]) -> Result<(), String> {
     let plain = world.history.calls.iter().find(|call| call.request.key == *key).filter(|_| key.bytes[0] == b'W');
     if let Some(plain) = plain {
         let is_strict = plain.owner_acks() * 2 > world.plan.replicas.into() && world.ghost.is_single(plain.op_id());
-        if !is_strict || !matches!(plain.op(), Op::Set { .. }) || model.run(plain.op(), None).is_err() {
+        if !is_strict || !matches!(plain.op(), Op::Set { .. }) || model.run(plain.op(), None, 0).is_err() {
             return Ok(());
         }
     }
@@ -205,7 +205,7 @@ fn replay(world: &World, key: &Key, events: &[&Event]) -> Result<(), String> {
             let Some(stored_ms) = event.expiry_ms else { break };
             *at_ms = stored_ms;
         }
-        let expected = model.run(&op, world.levels.calls[&event.call].terms.if_equal.as_ref());
+        let expected = model.run(&op, world.levels.calls[&event.call].terms.if_equal.as_ref(), event.time_ms);
         if !agrees(world, event, &expected) || !event.writes && model != before {
             return Err(format!("{key:?} is {before:?}, so {op:?} must give {expected:?} and {model:?}: {event:?}"));
         }

@@ -331,6 +331,10 @@ pub(crate) fn final_reads(key: &Key, object: &Object, wall_ms: [u64; 2]) -> Vec<
         let types = |wall_ms| Type::of_reply(&plan::answer(&Op::Kinds, key, object, None, wall_ms));
         wall_ms.into_iter().all(|wall_ms| types(wall_ms).is_some_and(|types| types == [wanted]))
     };
+    if holds(Type::Stream) {
+        let [before, after] = wall_ms.map(|wall_ms| super::streams::final_reads(object, wall_ms));
+        return before.into_iter().filter(|read| after.contains(read)).collect();
+    }
     let mut ops = Vec::new();
     if holds(Type::SortedSet) {
         let selections = [Selection::highest(2), Selection::new(Range::Rank(1, -2))];

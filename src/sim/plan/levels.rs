@@ -1,4 +1,4 @@
-//! The families of plans for serial commands, bounded staleness, sessions and lists, which `sim::level_load` drives.
+//! The families of plans for serial commands, bounded staleness, sessions, lists, streams and the change feed.
 
 use super::{Fault, Kind, NetworkConditions, Plan};
 use crate::sim::random::Random;
@@ -79,6 +79,26 @@ impl Plan {
     pub(super) fn with_lists(self, draw: &mut Random) -> Self {
         let kinds = *draw.pick(&[&b"QQQQQQD"[..], b"QQQQQDXXc", b"QQQQDRRRX", b"RRX"]);
         Self { kinds, entries_max: *draw.pick(&[2, 2, 20_000]), ..self }
+    }
+
+    pub(super) fn of_streams(self, draw: &mut Random) -> Self {
+        let mut plan = self.of_lists(draw).with_streams(draw);
+        if plan.faults.is_empty() && draw.chance(500_000) {
+            // Entries overtake each other on their way to the other owners.
+            (plan.weather.delay_max_us, plan.rest_us, plan.clients, plan.keys) = (10_000, 2_000, 12, 1);
+        }
+        plan
+    }
+
+    /// Switches to the workload of `sim::stream_load`.
+    pub(super) fn with_streams(self, draw: &mut Random) -> Self {
+        let kinds = *draw.pick(&[&b"E"[..], b"EEIJ", b"EIIYc", b"EHHYJ", b"HYYF", b"HJK"]);
+        Self { kinds, entries_max: *draw.pick(&[2, 20_000]), ..self }
+    }
+
+    pub(super) fn of_feed(self, draw: &mut Random) -> Self {
+        let (hurt_us, kinds) = (self.hurt_us.min(8_000_000), *draw.pick(&[&b"K"[..], b"Kr", b"KW"]));
+        Self { kinds, hurt_us, clients: 1, ..self.of_lists(draw) }
     }
 
     /// Returns a short plan with brief faults of every kind, so that the cluster often recovers from one.

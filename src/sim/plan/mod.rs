@@ -135,6 +135,12 @@ named_enum! {
         Fallbacks = "fallbacks",
         /// One fault in a calm cluster, whose clients time every command.
         Tail = "tail",
+        /// Streams and consumer groups, plain and serial, in a healthy cluster or under all faults.
+        Streams = "streams",
+        /// Streams and consumer groups, during an upgrade and layout changes.
+        StreamMoves = "stream_moves",
+        /// A consumer of the change feed keeps a mirror, in a healthy cluster or under all faults.
+        Feed = "feed",
     }
 }
 
@@ -285,6 +291,9 @@ impl Plan {
             Aim::Tail => usual.of_tail(&mut draw),
             Aim::Lists => usual.of_lists(&mut draw),
             Aim::ListMoves => usual.with_moves(&mut draw).with_lists(&mut draw),
+            Aim::Streams => usual.of_streams(&mut draw),
+            Aim::StreamMoves => usual.with_moves(&mut draw).with_streams(&mut draw),
+            Aim::Feed => usual.of_feed(&mut draw),
             Aim::Units => usual.of_units(&mut draw),
             Aim::Turns => Self { kinds: b"q", keys: 4, ..usual.of_units(&mut draw) },
             Aim::UnitMoves => Self { kinds: b"qqnr", ..usual.of_moves(&mut draw) },

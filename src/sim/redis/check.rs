@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::client::Effect;
 
+use super::streams::Stream;
 use super::workloads::{COUNTER, LEDGERS, MOVED, QUEUE, key};
 use crate::data::id::{OpId, hash64};
 use crate::ring::record::PROVENANCE_VERSION;
@@ -99,6 +100,7 @@ pub(super) struct Keys {
     /// The jobs that pops have returned, and those in the final lists.
     pub received: Vec<u64>,
     pub unknown_pops: usize,
+    pub stream: Stream,
 }
 
 impl Record {
@@ -174,7 +176,7 @@ impl Record {
                     .and(keys.check_jobs(0))
                     .and(keys.check_jobs_once()),
             };
-            result.map_err(|message| format!("{mode:?}: {message}"))
+            result.and(keys.stream.check(world, *mode)).map_err(|message| format!("{mode:?}: {message}"))
         })
     }
 }

@@ -12,7 +12,9 @@ mod check;
 mod client;
 mod flush_races;
 mod flushes;
+mod mirror;
 mod node;
+mod streams;
 mod timed;
 mod units;
 mod workloads;
@@ -25,21 +27,27 @@ use crate::data::id::hash64;
 use crate::data::op::RequestError;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime::SimulatedProcess;
+use crate::ring::record::PROVENANCE_VERSION;
 use crate::sim::check::latency::{self, Sample};
+use crate::sim::level_load::has_serial;
 use crate::sim::plan::tail::TIMED;
 use crate::sim::random::Random;
 use crate::sim::world::World;
 use check::Record;
 use client::{Client, Network};
 use flushes::Flushes;
+use mirror::Mirror;
+pub(crate) use mirror::RETAIN_US;
 use node::Frontend;
 
 /// The letter of a plan that adds a flushing client to its other Redis clients.
 pub(crate) const FLUSHES: u8 = b'o';
+/// The letter of a plan with a consumer of the change feed.
+pub(crate) const FEED: u8 = b'K';
 
 /// Returns true if this letter of a plan stands for Redis clients.
 pub(crate) fn is_redis(kind: &u8) -> bool {
-    [FLUSHES, TIMED].contains(kind) || workloads::is_redis(kind)
+    [FLUSHES, FEED, TIMED].contains(kind) || workloads::is_redis(kind)
 }
 
 /// The frontends have finished once they have sent no request for this long. A node that recovers a pop pauses for less.
@@ -49,6 +57,9 @@ const QUIET_US: u64 = 2_500_000;
 pub(crate) struct Redis {
     random: Random,
     clients: SimulatedProcess,
+    /// The feed's consumer, which outlasts the other clients.
+    consumer: SimulatedProcess,
+    mirror: Arc<Mutex<Mirror>>,
     network: Arc<Mutex<Network>>,
     record: Arc<Mutex<Record>>,
     flushes: Arc<Mutex<Flushes>>,
@@ -65,10 +76,11 @@ impl Redis {
     /// Returns `None` if the plan has no Redis clients.
     pub fn new(seed: u64, world: &World) -> Option<Self> {
         let plan = &world.plan;
-        plan.kinds.iter().find(|kind| workloads::is_redis(kind) || **kind == TIMED)?;
-        let (clients, network, record, flushes, samples, frontends) = Default::default();
+        plan.kinds.iter().find(|kind| workloads::is_redis(kind) || [FEED, TIMED].contains(*kind))?;
+        let (clients, consumer, mirror, network, record, flushes, samples, frontends) = Default::default();
         let (random, now) = (Random::new(seed).fork("redis"), Now { mono_us: 0, wall_ms: 0 });
-        let mut redis = Self { random, clients, network, record, flushes, samples, frontends, now, active_us: 0 };
+        let mut redis =
+            Self { random, clients, consumer, mirror, network, record, flushes, samples, frontends, now, active_us: 0 };
         if plan.is_timed() {
             for order in timed::orders(world, &plan.outage()?, &mut redis.random) {
                 let client = redis.client();
@@ -76,13 +88,19 @@ impl Redis {
             }
             return Some(redis);
         }
-        for _ in 0..redis.random.between(2, 5) {
+        let count = if plan.kinds.iter().any(workloads::is_redis) { redis.random.between(2, 5) } else { 0 };
+        for _ in 0..count {
             let client = redis.client();
             redis.clients.spawn(workloads::run(client, plan.clone(), redis.record.clone()));
         }
         if plan.kinds.contains(&FLUSHES) {
             let client = redis.client();
             redis.clients.spawn(flushes::run(client, plan.hurt_us, redis.flushes.clone()));
+        }
+        if plan.kinds.contains(&FEED) {
+            let (writer, consumer) = (redis.client(), redis.client());
+            redis.clients.spawn(mirror::write(writer, has_serial(plan), redis.mirror.clone()));
+            redis.consumer.spawn(mirror::consume(consumer, redis.mirror.clone()));
         }
         Some(redis)
     }
@@ -146,7 +164,7 @@ impl Redis {
                 frontend.receive(reply);
             }
         }
-        while self.clients.run(self.now) | self.run_frontends(world) {}
+        while self.clients.run(self.now) | self.consumer.run(self.now) | self.run_frontends(world) {}
         lock(&self.flushes).follow(world);
         for line in std::mem::take(&mut lock(&self.network).lines) {
             world.trace.mark(&[world.now_us, 8, hash64(line.as_bytes())]);
@@ -157,7 +175,7 @@ impl Redis {
         }
         let quiet_us = Some(self.active_us + QUIET_US).filter(|at_us| *at_us > world.now_us);
         let timers = self.frontends.values().filter_map(|frontend| frontend.due_us(world.now_us));
-        timers.chain(self.clients.due_us()).chain(quiet_us).min()
+        timers.chain(self.clients.due_us()).chain(self.consumer.due_us()).chain(quiet_us).min()
     }
 
     /// Returns true while a client or a node's frontend has work left.
@@ -167,7 +185,11 @@ impl Redis {
             || self.frontends.values().any(Frontend::has_requests)
     }
 
-    pub fn read_final_state(&mut self) {
+    pub fn read_final_state(&mut self, cluster_version: u16) {
+        if !self.consumer.is_finished() && cluster_version >= PROVENANCE_VERSION {
+            let client = self.client();
+            self.clients.spawn(mirror::read_final_state(client, self.mirror.clone()));
+        }
         let client = self.client();
         self.clients.spawn(workloads::read_final_state(client, self.record.clone()));
         if !lock(&self.flushes).is_empty() {
@@ -179,6 +201,7 @@ impl Redis {
     /// Compares the replies with the final state.
     pub fn check(&self, world: &World) -> Result<(), String> {
         lock(&self.record).check(world)?;
+        lock(&self.mirror).check(world)?;
         lock(&self.flushes).check(world)
     }
 }
@@ -186,6 +209,7 @@ impl Redis {
 impl Drop for Redis {
     fn drop(&mut self) {
         self.clients.kill(self.now);
+        self.consumer.kill(self.now);
     }
 }
 

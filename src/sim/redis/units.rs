@@ -32,7 +32,7 @@ impl Workload {
     }
 
     /// Runs `commands` in a transaction, and returns the effect of each.
-    async fn exec(&mut self, commands: [String; 2]) -> [Effect; 2] {
+    pub async fn exec(&mut self, commands: [String; 2]) -> [Effect; 2] {
         effects(self.multi(commands).await)
     }
 

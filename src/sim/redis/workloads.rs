@@ -6,6 +6,7 @@
 //! | `q`, `n` | plain scripts and transactions on counters; on a rate limiter |
 //! | `M` | serial scripts and transactions |
 //! | `D` | pushes, pops and moves |
+//! | `J` | stream commands (`streams`) |
 //!
 //! Every write carries a number that no other write has, so the final state shows how often it was applied.
 
@@ -14,6 +15,7 @@ use std::time::Duration;
 
 use super::check::{Excuse, Mode, Record};
 use super::client::{Client, Effect, Value};
+use super::streams;
 use crate::host::clock::mono_us;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime::sleep;
@@ -28,7 +30,7 @@ pub(super) const MOVED: &str = "{q}moved";
 
 /// Returns true if this letter of a plan stands for Redis clients.
 pub(crate) fn is_redis(kind: &u8) -> bool {
-    b"jqnMD".contains(kind)
+    b"jqnMDJ".contains(kind)
 }
 
 pub(super) struct Workload {
@@ -42,7 +44,7 @@ pub(super) struct Workload {
 /// Sends random commands until the workload is over.
 pub(super) async fn run(mut client: Client, plan: Plan, record: Arc<Mutex<Record>>) {
     let kind = *client.random.pick(&Vec::from_iter(plan.kinds.iter().copied().filter(is_redis)));
-    let is_serial = kind == b'M' || b"jD".contains(&kind) && has_serial(&plan) && client.random.chance(500_000);
+    let is_serial = kind == b'M' || b"jDJ".contains(&kind) && has_serial(&plan) && client.random.chance(500_000);
     let (mode, serial) = if is_serial { (Mode::Serial, "yes") } else { (Mode::Plain, "auto") };
     let timeout_ms = if kind == b'q' { 2_000 } else { *client.random.pick(&[300, 2_000]) };
     let owners = *client.random.pick(&["yes", "no"]);
@@ -53,6 +55,9 @@ pub(super) async fn run(mut client: Client, plan: Plan, record: Arc<Mutex<Record
         workload.read_expired_locks().await;
         match (kind, workload.client.random.below(14)) {
             (_, 13) => workload.client.disconnect(),
+            (b'J', 0..=6) => workload.add_entry().await,
+            (b'J', 7 | 8) => workload.follow_stream().await,
+            (b'J', _) => workload.consume().await,
             (b'n', _) => workload.limit().await,
             (b'q', 0..=2) | (b'M', 4..=6) | (b'j', 3) => workload.watch().await,
             (b'q', 3 | 4) => workload.read_counter(plan.keys).await,
@@ -84,6 +89,7 @@ pub(super) async fn read_final_state(mut client: Client, record: Arc<Mutex<Recor
         }
     }
     for mode in [Mode::Plain, Mode::Serial] {
+        streams::read_final_state(&mut client, &record, mode).await;
         let ledgers = LEDGERS.map(|ledger| format!("HGETALL {}", key(mode, ledger)));
         let others = [QUEUE, MOVED].map(|list| format!("LRANGE {} 0 -1", key(mode, list)));
         let commands = [&ledgers[..], &others, &[format!("GET {}", key(mode, COUNTER))]].concat();
@@ -98,11 +104,11 @@ pub(super) async fn read_final_state(mut client: Client, record: Arc<Mutex<Recor
     }
 }
 
-async fn ask_until_answered(client: &mut Client, commands: &[String]) -> Vec<Value> {
+pub(super) async fn ask_until_answered(client: &mut Client, commands: &[String]) -> Vec<Value> {
     loop {
         client.connect().await;
         let replies = client.pipeline(commands).await;
-        // A cluster whose upgrade was never finalized has no lists.
+        // A cluster whose upgrade was never finalized has no lists or streams.
         if replies.iter().all(|reply| reply.effect() == Effect::Applied || reply.is_error("ERR")) {
             return replies;
         }

@@ -18,6 +18,7 @@ use crate::sim::level_load::{self, PlannedRequest, SERIAL_KEYS, Script};
 use crate::sim::load;
 use crate::sim::policy_load::{self, Wish};
 use crate::sim::random::Random;
+use crate::sim::stream_load;
 use crate::wire::carriers::op::finish_delete;
 
 /// The rate, in parts per million, at which the reply to a write is lost on its way to the client.
@@ -244,7 +245,10 @@ impl World {
         let has_written = proof.position.is_some() && !response.receipt.unchanged && !call.request.mixes;
         self.levels.serial_writes.extend(call.request.op_id.filter(|_| has_written));
         let client = self.levels.clients.entry(call.client).or_default();
-        if let (Op::Get | Op::SetMembers, Ok(reply)) = (call.op(), &response.result) {
+        if let Ok(reply) = &response.result
+            && (matches!(call.op(), Op::Get | Op::SetMembers)
+                || stream_load::KINDS.contains(&call.request.key.bytes[0]))
+        {
             client.read.insert(call.request.key.clone(), reply.clone());
         }
         let outcome = match proof {

@@ -22,6 +22,7 @@ use crate::ring::lanes::LaneMap;
 use crate::sim::check::{receipts, rows};
 use crate::sim::disk::Broken;
 use crate::sim::oracle::{GlobalDot, Knowledge};
+use crate::sim::redis::{FEED, RETAIN_US};
 use crate::storage::{Batch, Storage, StoreError};
 
 /// Size of the object cache. It is small, so that evictions are frequent.
@@ -91,6 +92,9 @@ impl World {
                 .expect("a node starts on a disk that works");
             shard.limit_log(log_bytes_max);
             shard.pace_replays(pace);
+            if self.plan.kinds.contains(&FEED) {
+                shard.retain_log(RETAIN_US);
+            }
             if self.shortcut_seed < u64::MAX / 3 {
                 shard.skip_garbage_eagerly();
             }
