@@ -14,6 +14,7 @@ use crate::data::op::{Condition, DeadlineCondition, Kind, Op, Outcome, Reply, Re
 use crate::data::path::Component;
 use crate::data::row::{Put, Row};
 use crate::data::sorted::SortedOp;
+use crate::data::stream::StreamOp;
 use crate::data::terms::TermsError;
 use crate::ring::record::{Phase, Record};
 use crate::wire::admin::{AdminFrame, AdminReply, AdminRequest};
@@ -52,7 +53,7 @@ fn decoder(name: &str) -> Option<Decoder> {
         Condition ControlBody DeadlineCondition Doom Envelope FaultOrder HandoverBody Kind Level LevelBody ListOp
         NetworkFault Op Outcome Outline PathAndRow PeerFrame Phases ProxyMessage Put Question Record Refusal
         RelayMessage Reply RequestError Role Row Rows ScanRequest Scope SerialBody ServerMessage ServerMessageV7
-        SetExpiry SketchOp SortedOp Stretch Summary TermsError UsersMessage Verdict Window
+        SetExpiry SketchOp SortedOp StreamOp Stretch Summary TermsError UsersMessage Verdict Window
     }
 }
 

@@ -289,6 +289,49 @@ fn carried_reads() -> String {
         + &pin("Reply", [Type::reply(types, false)])
 }
 
+fn streams() -> String {
+    use crate::data::section::Section;
+    use crate::data::stream::{Entry, Head, Info, Keep, NewId, Span, StreamError, StreamId, StreamOp, Trim};
+    use crate::wire::carriers::reply::stream_reply;
+    use crate::wire::carriers::stretch::Part;
+    use StreamError::{BelowDeleted, BelowLastEntry, Exhausted, IdTooSmall, TooFewAdded};
+    let id = StreamId { ms: 1, seq: 2 };
+    let trim = |keep| Trim { keep, is_approximate: true, limit: 4 };
+    let add = |id| StreamOp::Add { id, fields: vec!["f".into()], if_exists: true, trim: Some(trim(Keep::MaxLen(3))) };
+    let span = Span { low: id, high: StreamId::MIN, from: End::Right, count: 5 };
+    let (entry, head) =
+        (Entry { id, value: "v".into() }, Head { last_id: id, entries_added: 3, max_deleted_id: StreamId::MIN });
+    let ops = [
+        add(NewId::Auto),
+        add(NewId::InMs(5)),
+        add(NewId::Exact(id)),
+        StreamOp::Length,
+        StreamOp::Range(span),
+        StreamOp::Page(span),
+        StreamOp::Delete { ids: vec![id] },
+        StreamOp::Trim(trim(Keep::MinId(id))),
+        StreamOp::SetId { last_id: id, entries_added: Some(3), max_deleted_id: Some(id) },
+        StreamOp::Head,
+        StreamOp::Info,
+        StreamOp::Import { entries: vec![entry.clone()] },
+        StreamOp::ImportHead(head),
+        StreamOp::RemoveHead,
+    ];
+    let part = Part { section: Section::ENTRIES, until: Some("u".into()), names: vec!["n".into()] };
+    let stretch =
+        Stretch { from: End::Left, after: None, limit: 2, counts_only: false, expired: Vec::new(), since: None, part };
+    assert_eq!(Stretch::of(&stretch.scope()).as_ref(), Some(&stretch));
+    pin("StreamOp", ops)
+        + &pin("Op", [StreamOp::Length.into_op()])
+        + &pin("Scope", [stretch.scope()])
+        + &pin("Reply", [stream_reply(&Some(Info { head, length: 4, groups: 5, first: Some(entry), last: None }))])
+        + &pin(
+            "RequestError",
+            [IdTooSmall, Exhausted, BelowLastEntry, BelowDeleted, TooFewAdded].map(RequestError::from),
+        )
+        + &pin("RequestError", [RequestError::from(Failure::NotFinalized(Feature::Streams))])
+}
+
 fn failures() -> String {
     let codes = [
         Code::Command,
@@ -511,6 +554,7 @@ fn encrypted_backup() -> String {
 #[test]
 fn the_samples_of_version_9_keep_their_encodings() {
     let groups = [
+        streams(),
         notifications(),
         encrypted_backup(),
         command_steps(),
