@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::access::Caller;
 use super::member::Member;
+use super::telemetry::Scope;
 use super::{clock, runtime};
 use crate::data::acl::Action;
 use crate::data::failure::Failure;
@@ -38,6 +39,9 @@ pub(crate) async fn changes(
             runtime::sleep(Duration::from_micros(left_us.min(POLL_MS * 1_000))).await;
         }
         query.cursor = changes.cursor;
+        if let Some(scope) = Scope::current() {
+            scope.resume(clock::mono_us());
+        }
     }
 }
 

@@ -36,6 +36,7 @@ mod doctor;
 mod encrypted_backup;
 mod error_kinds;
 mod faults;
+mod feed;
 mod guarantees;
 mod http_api;
 mod import_formats;

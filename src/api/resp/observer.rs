@@ -181,6 +181,7 @@ impl Observer {
         let Some(telemetry) = &self.telemetry else { return };
         let Running { place, arguments, offset, consistency, began_us, span, scope } = running;
         let consistency = scope.as_ref().and_then(|scope| scope.consistency()).unwrap_or(consistency);
+        let began_us = scope.as_ref().map_or(began_us, |scope| scope.busy_since_us(began_us));
         let promise = scope.and_then(|scope| scope.promise());
         let completed = Completed {
             command: NAMES[place],

@@ -64,7 +64,7 @@ impl HttpObservation {
             access: summary.access,
             error,
             receipt: failed_receipt.or(summary.receipt.as_ref()),
-            began_us: self.began_us,
+            began_us: self.scope.busy_since_us(self.began_us),
             ended_us: clock::mono_us(),
             phases: self.scope.phases(),
             span,

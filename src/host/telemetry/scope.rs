@@ -3,6 +3,7 @@
 //! The frontend runs the future [in a scope](in_scope). Each request that the future awaits takes the trace context
 //! from the scope and reports its timing back to it.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -28,6 +29,7 @@ pub(crate) struct Scope {
     consistency: Mutex<Option<Consistency>>,
     /// The key, consistency level and outcome of the requests. `None` if the frontend tracks these itself.
     summary: Option<Mutex<Summary>>,
+    resumed_us: AtomicU64,
 }
 
 /// What the requests of a command asked for and achieved.
@@ -62,7 +64,7 @@ impl Scope {
 
     fn with_summary(trace: Option<TraceContext>, summary: Option<Mutex<Summary>>) -> Arc<Self> {
         let (slowest, promise, consistency) = Default::default();
-        Arc::new(Self { trace, slowest, promise, consistency, summary })
+        Arc::new(Self { trace, slowest, promise, consistency, summary, resumed_us: AtomicU64::new(0) })
     }
 
     /// Returns the scope of the calling future.
@@ -79,6 +81,16 @@ impl Scope {
         if phases.total_us() > slowest.total_us() {
             *slowest = phases;
         }
+    }
+
+    /// Leaves the time before `now_us` out of the command's latency, because the client has asked for that wait.
+    pub(in crate::host) fn resume(&self, now_us: u64) {
+        self.resumed_us.store(now_us, Ordering::Relaxed);
+    }
+
+    /// Returns the time from which the latency counts, for a command that arrived at `began_us`.
+    pub(crate) fn busy_since_us(&self, began_us: u64) -> u64 {
+        began_us.max(self.resumed_us.load(Ordering::Relaxed))
     }
 
     /// The timing of the slowest request so far.

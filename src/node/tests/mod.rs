@@ -10,6 +10,7 @@ mod copies;
 mod counts;
 mod cuts;
 mod failed_pops;
+mod feed;
 mod fences;
 mod first_owner;
 mod flushes;

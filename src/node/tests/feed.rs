@@ -1,0 +1,229 @@
+//! The change feed, with a consumer that keeps a mirror.
+
+use super::*;
+use crate::data::failure::ErrorKind;
+use crate::data::id::{Namespace, Partition};
+use crate::data::op::RequestError;
+use crate::node::feed::Call;
+use crate::wire::feed::{Changes, Query};
+
+const HOUR_US: u64 = 3_600_000_000;
+
+struct Consumer {
+    node: usize,
+    query: Query,
+    mirror: BTreeMap<String, Reply>,
+    resets: usize,
+}
+
+impl Consumer {
+    fn new(cursor: &str) -> Self {
+        Self { node: 0, query: Query { count: 4, ..Query::new(cursor, 2_000_000) }, mirror: BTreeMap::new(), resets: 0 }
+    }
+
+    fn from_now(cluster: &mut Cluster) -> Self {
+        let mut consumer = Self::new("$");
+        assert!(consumer.page(cluster).unwrap().is_empty());
+        consumer
+    }
+
+    fn page(&mut self, cluster: &mut Cluster) -> Result<Changes, RequestError> {
+        let mut call = Call::new(&self.query, &cluster.view)?;
+        while let Some(round) = call.next_round() {
+            let until_us = cluster.now.mono_us + round.timeout_us;
+            cluster.deliver(self.node, Event::Feed { ticket: 0, round });
+            while cluster.pages.is_empty() {
+                assert!(cluster.now.mono_us < until_us, "a round ends by its deadline");
+                cluster.tick(10);
+            }
+            call.accept(cluster.pages.drain(..).map(Ok).collect());
+        }
+        let changes = call.finish()?;
+        assert!(changes.keys.len() <= self.query.count as usize);
+        let is_reset =
+            |key: &str| changes.resets.iter().any(|it| it.contains(&crate::ring::slot::slot(key.as_bytes())));
+        self.mirror.retain(|key, _| !is_reset(key));
+        for key in changes.keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()) {
+            match cluster.run(self.node, &key, Op::Get) {
+                Reply::Value(None) => self.mirror.remove(&key),
+                value => self.mirror.insert(key, value),
+            };
+        }
+        self.resets += changes.resets.len();
+        self.query.cursor.clone_from(&changes.cursor);
+        Ok(changes)
+    }
+
+    fn catch_up(&mut self, cluster: &mut Cluster) {
+        cluster.wait(4);
+        assert!((0..100).any(|_| self.page(cluster).unwrap().caught_up));
+    }
+}
+
+/// Writes `value` to `count` keys, and returns their mirror.
+fn fill(cluster: &mut Cluster, count: usize, value: &str) -> BTreeMap<String, Reply> {
+    let mut mirror = BTreeMap::new();
+    for key in (0..count).map(|number| format!("k{number}")) {
+        cluster.run(0, &key, put(value));
+        mirror.insert(key, text(value));
+    }
+    mirror
+}
+
+fn configured(change: impl Fn(&mut ShardOptions)) -> Cluster {
+    let mut cluster = Cluster::new();
+    for node in 0..3 {
+        let mut options = ShardOptions::new(cluster.nodes[node].0);
+        change(&mut options);
+        cluster.nodes[node] = cluster.boot(options);
+    }
+    cluster.wait(5);
+    cluster
+}
+
+/// Checks that `is_right` holds without the bug, and fails with it.
+fn detects(bug: InjectedBug, is_right: impl Fn(&mut Cluster) -> bool) {
+    let run = |planted: InjectedBug| is_right(&mut configured(|options| options.planted = planted));
+    assert_eq!([InjectedBug::None, bug].map(run), [true, false]);
+}
+
+#[test]
+fn short_pages_list_every_write_and_delete() {
+    detects(InjectedBug::PartialPagesPassed, |cluster| {
+        let mut consumer = Consumer::from_now(cluster);
+        let mut expected = fill(cluster, 20, "v");
+        consumer.catch_up(cluster);
+        cluster.run(1, "k0", Op::Delete);
+        expected.remove("k0");
+        consumer.catch_up(cluster);
+        consumer.mirror == expected && consumer.resets == 0
+    });
+}
+
+#[test]
+fn a_consumer_that_lags_delays_no_trim_and_is_reset() {
+    detects(InjectedBug::LogStartIgnored, |cluster| {
+        let mut consumer = Consumer::from_now(cluster);
+        let expected = fill(cluster, 20, "v");
+        cluster.wait(30);
+        assert_eq!(cluster.nodes[0].1.status().log_entries, 0);
+        consumer.catch_up(cluster);
+        consumer.mirror == expected && consumer.resets == 1
+    });
+}
+
+#[test]
+fn a_write_behind_a_running_listing_is_listed() {
+    detects(InjectedBug::DotsTakenAfterListing, |cluster| {
+        let mut consumer = Consumer::new("0");
+        fill(cluster, 20, "old");
+        cluster.wait(4);
+        assert!(!consumer.page(cluster).unwrap().caught_up);
+        let expected = fill(cluster, 20, "new");
+        consumer.catch_up(cluster);
+        consumer.mirror == expected && consumer.resets == 1
+    });
+}
+
+#[test]
+fn a_minority_lists_nothing_until_a_quorum_read_includes_its_writes() {
+    detects(InjectedBug::MinorityDotsListed, |cluster| {
+        let mut consumer = Consumer::from_now(cluster);
+        cluster.isolate(Some(0));
+        let expected = fill(cluster, 2, "v");
+        let is_refused = matches!(consumer.page(cluster), Err(RequestError::Unavailable { .. }));
+        assert_eq!(cluster.run(1, "k0", Op::Get), Reply::Value(None));
+        cluster.isolate(None);
+        consumer.catch_up(cluster);
+        is_refused && consumer.mirror == expected && consumer.resets == 0
+    });
+}
+
+#[test]
+fn the_feed_passes_an_owner_that_is_silent_or_down() {
+    let cluster = &mut Cluster::new();
+    let mut consumer = Consumer::from_now(cluster);
+    cluster.cut.insert((0, 2));
+    for value in ["a", "b", "c", "d"] {
+        if value == "d" {
+            cluster.isolate(Some(2));
+        }
+        let expected = fill(cluster, 3, value);
+        consumer.catch_up(cluster);
+        assert_eq!((&consumer.mirror, consumer.resets), (&expected, 0));
+    }
+}
+
+#[test]
+fn one_owner_with_a_log_prevents_a_reset_and_retries_ignore_that_log() {
+    let cluster = &mut Cluster::new();
+    cluster.nodes[2].1.retain_log(90_000_000);
+    let mut consumer = Consumer::from_now(cluster);
+    let request = cluster.request("k0", put("first"), Consistency::default());
+    let op_id = request.op_id.unwrap();
+    cluster.call(0, request, Terms::default()).0.result.unwrap();
+    let expected = fill(cluster, 20, "v");
+    cluster.wait(30);
+    let (_, shard, store) = &mut cluster.nodes[2];
+    let rows = shard.replica_mut().op_rows(&Overlay::new(&*store as &dyn Storage), Partition(0), op_id).unwrap();
+    assert!(rows.unwrap_or_default().is_empty());
+    cluster.wait(50);
+    consumer.catch_up(cluster);
+    assert_eq!((consumer.mirror, consumer.resets), (expected, 0));
+    cluster.wait(60);
+    assert_eq!(cluster.nodes[2].1.status().log_entries, 0);
+}
+
+#[test]
+fn a_full_log_gives_up_retained_entries_before_those_of_an_absent_owner() {
+    let cluster = &mut configured(|options| options.log_entries_max = 100);
+    cluster.nodes.iter_mut().for_each(|(_, shard, _)| shard.retain_log(HOUR_US));
+    fill(cluster, 80, "old");
+    cluster.wait(30);
+    assert_eq!(cluster.nodes[0].1.status().log_entries, 80);
+    cluster.isolate(Some(2));
+    fill(cluster, 70, "new");
+    cluster.wait(40);
+    assert_eq!((cluster.nodes[0].1.status().log_entries, cluster.count("logs_too_long_total")), (70, 0));
+}
+
+#[test]
+fn the_loss_of_listed_writes_resets_their_partition() {
+    let cluster = &mut Cluster::new();
+    let mut consumer = Consumer::from_now(cluster);
+    fill(cluster, 3, "v");
+    consumer.catch_up(cluster);
+    (0..3).for_each(|node| cluster.wipe(node));
+    consumer.catch_up(cluster);
+    assert_eq!((consumer.mirror.len(), consumer.resets), (0, 1));
+}
+
+#[test]
+fn shards_divide_the_keys_and_a_cursor_belongs_to_its_filter() {
+    let cluster = &mut Cluster::of(&["z"; 5], 8);
+    let expected = fill(cluster, 30, "v");
+    let mut consumers = [0, 1, 2].map(|shard| {
+        let mut consumer = Consumer { node: 4, ..Consumer::new("0") };
+        consumer.query.shard = (shard, 3);
+        consumer.catch_up(cluster);
+        consumer
+    });
+    let mut keys: Vec<&String> = consumers.iter().flat_map(|consumer| consumer.mirror.keys()).collect();
+    keys.sort();
+    assert!(keys.into_iter().eq(expected.keys()));
+
+    let consumer = &mut consumers[0];
+    (consumer.query.shard, consumer.query.prefix) = ((0, 1), "k1".into());
+    consumer.catch_up(cluster);
+    assert_eq!(consumer.mirror.len(), 11);
+    consumer.query.namespace = Namespace(1);
+    consumer.catch_up(cluster);
+    fill(cluster, 30, "w");
+    consumer.catch_up(cluster);
+    assert!(consumer.mirror.is_empty());
+
+    consumer.query.shard = (0, 9);
+    assert_eq!(consumer.page(cluster).unwrap_err().kind(), ErrorKind::InvalidInput);
+    cluster.set_version(8);
+    assert_eq!(Consumer::new("0").page(cluster).unwrap_err().kind(), ErrorKind::NotFinalized);
+}

@@ -1,0 +1,80 @@
+//! The change feed through every interface, and through a layout change.
+
+#[path = "../../examples/mirror.rs"]
+mod mirror;
+
+use std::collections::BTreeSet;
+
+use serde_json::json;
+use tidewater::client::Feed;
+use tidewater::{Client, ErrorKind};
+
+use crate::common::{Cluster, WAIT_MAX, told, until, within};
+use crate::http_api::client::Http;
+
+async fn start() -> (Cluster, Client) {
+    let cluster = Cluster::make(3).await.with("", "lanes = 2").with("layout", "partitions = 16");
+    let cluster = cluster.with("feed", "retain = '1h'").with("consistency", "timeout = '20s'").started().await;
+    cluster.until_finalized().await;
+    let client = cluster.client_in_sync(WAIT_MAX).await;
+    (cluster, client)
+}
+
+/// Follows the feed until it has listed `count` different keys, without a reset.
+async fn expect_keys(feed: &mut Feed, count: usize) {
+    let mut keys = BTreeSet::new();
+    until("the feed lists the keys", WAIT_MAX, async || {
+        let Ok(page) = feed.next_page().await else { return false };
+        assert!(page.resets.is_empty(), "{:?}", page.resets);
+        keys.extend(page.keys);
+        keys.len() == count
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_interface_lists_the_keys_that_its_user_may_read() {
+    let (cluster, client) = start().await;
+    within(3 * WAIT_MAX, mirror::run(&client)).await.unwrap();
+
+    let (mut resp, http) = (cluster.resp(1).await, Http::new(&cluster, 2));
+    let cursor = resp.flat("TW.CHANGES $ PREFIX app:").await.remove(0);
+    assert_eq!(resp.line("TW.WITH WRITE all -- SET app:1 v").await, "+OK");
+    assert_eq!(resp.flat(&format!("TW.CHANGES {cursor} PREFIX app: COUNT 10 BLOCK 20000")).await[1], "app:1");
+    let page = http.get(&format!("/v1/changes?prefix=app:&block=20000&cursor={cursor}")).await.ok();
+    assert_eq!((&page["keys"], &page["resets"]), (&json!(["app:1"]), &json!([])));
+    let page = http.send("POST /v1/changes?db=1&shard=1&shards=2", r#"{"cursor": "0"}"#).await.ok();
+    assert_eq!((&page["keys"], &page["resets"]), (&json!([]), &json!([{ "first": 8192, "last": 16383 }])));
+    let line = "changes --all --once --prefix app: --cursor-file cursor";
+    told(&cluster.operate(line).await.expect(0).out, &["reset 0 ", "key app:1"]);
+    assert!(!cluster.operate(line).await.expect(0).out.contains("reset"));
+
+    for (arguments, error) in [("x", "invalid cursor"), ("0 SHARD 2 2", "invalid shard"), ("0 COUNT", "syntax error")] {
+        told(&resp.line(&format!("TW.CHANGES {arguments}")).await, &["-ERR", error]);
+    }
+    assert_eq!(http.get("/v1/changes?cursor=x").await.problem(), "422 ERR");
+    assert_eq!(client.changes("x").next_page().await.unwrap_err().kind(), ErrorKind::InvalidInput);
+
+    cluster.operate("user set app on >secret +@read ~app:*").await.expect(0);
+    cluster.issue("app", "client").await;
+    let app = cluster.connect_as("app").await.unwrap().within(WAIT_MAX);
+    assert_eq!(app.changes("0").next_page().await.unwrap().keys, ["app:1"]);
+    assert_eq!(http.login("app:secret").get("/v1/changes").await.ok()["keys"], json!(["app:1"]));
+    assert_eq!(resp.line("AUTH app secret").await, "+OK");
+    assert_eq!(resp.flat("TW.CHANGES 0").await[1..], ["app:1", ":0", ":16383", ":1"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cursor_outlives_a_join_and_a_crash() {
+    let (mut cluster, client) = start().await;
+    let cursor = client.changes("$").next_page().await.unwrap().cursor;
+    for number in 0..50 {
+        client.set(format!("k{number}"), "v").await.unwrap();
+    }
+    let joiner = cluster.start_joiner().await;
+    let hash = cluster.plan(&format!("layout add {joiner}")).await;
+    cluster.operate(&format!("layout apply {hash} --wait")).await.expect(0);
+    expect_keys(&mut client.changes(cursor.clone()), 50).await;
+    cluster.kill(1).await;
+    expect_keys(&mut client.changes(cursor), 50).await;
+}
