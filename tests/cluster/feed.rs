@@ -13,7 +13,7 @@ use crate::common::{Cluster, WAIT_MAX, told, until, within};
 use crate::http_api::client::Http;
 
 async fn start() -> (Cluster, Client) {
-    let cluster = Cluster::make(3).await.with("", "lanes = 2").with("layout", "partitions = 16");
+    let cluster = Cluster::make_for_joiner(3).await.with("", "lanes = 2").with("layout", "partitions = 16");
     let cluster = cluster.with("feed", "retain = '1h'").with("consistency", "timeout = '20s'").started().await;
     cluster.until_finalized().await;
     let client = cluster.client_in_sync(WAIT_MAX).await;
@@ -72,7 +72,7 @@ async fn a_cursor_outlives_a_join_and_a_crash() {
         client.set(format!("k{number}"), "v").await.unwrap();
     }
     let joiner = cluster.start_joiner().await;
-    let hash = cluster.plan(&format!("layout add {joiner}")).await;
+    let hash = cluster.plan(&format!("add {joiner}")).await;
     cluster.operate(&format!("layout apply {hash} --wait")).await.expect(0);
     expect_keys(&mut client.changes(cursor.clone()), 50).await;
     cluster.kill(1).await;

@@ -30,6 +30,11 @@ impl Cluster {
         Self::create(nodes, nodes, 1, shared_test_lock().await)
     }
 
+    /// Like [`make`](Self::make), with ports for one more node.
+    pub async fn make_for_joiner(nodes: u16) -> Self {
+        Self::create(nodes, nodes + 1, 1, shared_test_lock().await)
+    }
+
     /// Like [`make`](Self::make), while no other test runs.
     pub async fn make_alone(nodes: u16) -> Self {
         Self::create(nodes, nodes, 1, TEST_LOCK.write().await)
