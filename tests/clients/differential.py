@@ -34,15 +34,19 @@ TIMES = {"TTL": 60, "EXPIRETIME": 60, "PTTL": 60_000, "PEXPIRETIME": 60_000}
 SUBSCRIPTIONS = {"SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "UNSUBSCRIBE", "PUNSUBSCRIBE", "SUNSUBSCRIBE"}
 NOT_IN_TRANSACTIONS = {*SCANS, *PICKS, *SUBSCRIPTIONS, "RANDOMKEY", "DBSIZE", "FLUSHDB", "FLUSHALL", "MSETNX"}
 # Redis checks these commands more strictly than Tidewater when it queues them in a transaction.
-CHECKED_LATER = {"PUBSUB", "ZRANK", "ZREVRANK"}
+CHECKED_LATER = {"PUBSUB", "ZRANK", "ZREVRANK", "XGROUP", "XINFO"}
 # The commands whose results Redis rounds to binary floats.
 ROUNDED = {"INCRBYFLOAT", "HINCRBYFLOAT"}
 # If one of these commands leaves a watched key as it was, only one of the servers may count it as a write.
 IDLE_WRITES = {"SADD", "SMOVE", "SETBIT", "BITFIELD", "LTRIM"}
+IDLE_WRITES |= {"XGROUP", "XREADGROUP", "XACK", "XCLAIM", "XAUTOCLAIM"}
+# These fields of `XINFO` describe Redis's storage, depend on the clock, or differ as the manual says.
+UNCOMPARED_FIELDS = {"radix-tree-keys", "radix-tree-nodes", "idle", "consumers", "entries-read", "lag"}
 # The manual lets `EXEC` return null although no watched key has changed. This share of the watches may end so.
 NEEDLESS_ABORTS_MAX = 0.01
 READERS = {"string": ["GET"], "set": ["SMEMBERS"], "hash": ["HGETALL"], "list": ["LRANGE", "0", "-1"]}
 READERS["zset"] = ["ZRANGE", "0", "-1", "WITHSCORES"]
+READERS["stream"] = ["XRANGE", "-", "+"]
 PLACES = ["alone", "transaction", "script"]
 # A development build needs more than the default limit for a script on a large collection.
 SETTINGS = ["--set", "resp.script_timeout=60s"]
@@ -91,8 +95,22 @@ def shape(reply: Reply) -> Reply:
     return Reply(reply.kind, "...") if reply.kind in "$," and reply.value is not None else reply
 
 
+def comparable_fields(reply: Reply) -> Reply:
+    pairs = zip(reply.value[::2], reply.value[1::2], strict=True)
+    return Reply(reply.kind, tuple((name, None if name.value in UNCOMPARED_FIELDS else value) for name, value in pairs))
+
+
 def normalize(words: list[str], reply: Reply) -> Reply:
     name = words[0]
+    if name == "XINFO" and isinstance(reply.value, tuple):
+        if words[1] == "STREAM":
+            return comparable_fields(reply)
+        # Redis 7.0 may lack a consumer that has no pending entry, because an empty read does not create one.
+        rows = [row for row in reply.value if words[1] == "GROUPS" or row.value[3].value > 0]
+        return Reply(reply.kind, tuple(map(comparable_fields, rows)))
+    if name == "XPENDING" and len(words) > 3 and isinstance(reply.value, tuple):
+        # The third element is the idle time.
+        return Reply(reply.kind, tuple(Reply(row.kind, row.value[:2] + row.value[3:]) for row in reply.value))
     if name in UNORDERED or (name == "PUBSUB" and words[1:2] in (["CHANNELS"], ["SHARDCHANNELS"])):
         return sort_elements(reply, UNORDERED.get(name, 1))
     return reply
@@ -172,6 +190,10 @@ class Sequence:
                 self.watched_transaction()
             elif draw < 0.07:
                 self.wake_waiter()
+            elif draw < 0.08:
+                # A group has pending entries only after several commands on its stream.
+                for _ in range(40):
+                    self.step(grammar.command(self.random, among=grammar.STREAMS))
             else:
                 self.step(self.command())
         self.compare_data()

@@ -11,6 +11,7 @@ from random import Random
 KEYS = {"string": ["s1", "s2", "s3"], "set": ["t1", "t2", "t3"], "hash": ["h1", "h2"], "zset": ["z1", "z2"]}
 # Two of the lists share a slot, because a unit within one slot runs differently.
 KEYS["list"] = ["l1", "{l1}2", "l3"]
+KEYS["stream"] = ["x1", "x2"]
 ANY_KEY = [key for keys in KEYS.values() for key in keys]
 WORDS = {
     **KEYS,
@@ -37,6 +38,16 @@ WORDS = {
     "element": ["", "a", "a", "b", "\x00\xff"],
     "end": ["LEFT", "RIGHT"],
     "timeout": ["0.002", "0.005"],
+    # An automatic ID depends on the server, so entries get theirs within a given millisecond.
+    "new_id": ["5-*"] * 8 + ["0-0", "0-*", "3", "5-4"],
+    "id": ["0", "3", "5", "5-1", "5-2", "5-3", "5-4", "5-6"],
+    "low_id": ["-", "-", "5", "(5-1", "5-3", "+"],
+    "high_id": ["+", "+", "5", "(5-4", "5-2", "(0-0"],
+    "start": ["0", "0", "5-1", "$"],
+    "cursor": [">", ">", ">", "0", "5-1"],
+    "group": ["g", "g", "g", "h"],
+    "consumer": ["ada", "bob"],
+    "idle": ["0", "0", "0", "9000000"],
     "bit": ["0", "1", "7", "8", "13", "100"],
     "field": ["u1", "u4", "i5", "u8", "i8", "u16", "i32", "u63", "i64"],
     "field_offset": ["0", "3", "17", "#0", "#2"],
@@ -85,7 +96,31 @@ ZSETS = "(1 $zset|2 $zset $zset|3 $zset $set $zset)"
 WEIGHTED_ZSETS = "(1 $zset|2 $zset $set|2 $zset $zset|2 $zset $zset WEIGHTS $weight $weight)"
 AGGREGATE = "[AGGREGATE SUM|AGGREGATE MIN|AGGREGATE MAX]"
 FIELD = "$field $field_offset"
+TRIM = "MAXLEN $count|MAXLEN = 10|MAXLEN ~ $count|MAXLEN ~ 10 LIMIT 5|MAXLEN 1 LIMIT 5|MINID $id"
+STREAM_TEMPLATES = {
+    "XADD": f"($stream|ungrouped) [NOMKSTREAM] [{TRIM}] $new_id ($member $value)...",
+    "XADD XADD XADD": "$stream $new_id $member $value",
+    "XLEN": "$stream",
+    "XRANGE": "$stream $low_id $high_id [COUNT $count]",
+    "XREVRANGE": "$stream $high_id $low_id [COUNT $count]",
+    "XREAD": "[COUNT $count] [BLOCK 2] STREAMS ($stream $start|$stream $stream $start $start)",
+    "XDEL": "($stream|ungrouped) ($id)...",
+    "XTRIM": f"$stream ({TRIM})",
+    # If the last ID falls behind a group, only Tidewater delivers the next entries.
+    "XSETID": "ungrouped $id [ENTRIESADDED $count] [MAXDELETEDID $id]",
+    "XGROUP XGROUP": "CREATE $stream $group $start [MKSTREAM] [ENTRIESREAD $count]",
+    "XGROUP": "(SETID $stream $group $start|DESTROY $stream $group|CREATECONSUMER $stream $group eve"
+    "|DELCONSUMER $stream $group $consumer)",
+    "XREADGROUP XREADGROUP": "GROUP $group $consumer [COUNT $count] [BLOCK 2|NOACK] STREAMS "
+    "($stream $cursor|x1 x2 $cursor $cursor)",
+    "XACK": "$stream $group ($id)...",
+    "XPENDING": "$stream $group [$low_id $high_id $count|- + 10 $consumer|IDLE $idle - + 10]",
+    "XCLAIM": "$stream $group $consumer $idle ($id)... [FORCE|IDLE 5 FORCE|JUSTID|RETRYCOUNT 3 JUSTID]",
+    "XAUTOCLAIM": "$stream $group $consumer $idle $low_id [COUNT $count] [JUSTID]",
+    "XINFO": "(STREAM $stream|STREAM ungrouped|GROUPS $stream|CONSUMERS $stream $group)",
+}
 TEMPLATES = {
+    **STREAM_TEMPLATES,
     "GET STRLEN GETDEL INCR DECR": "$string",
     "SET": f"$string $value [NX|XX] [GET] [{EXPIRY}|KEEPTTL]",
     "SETNX GETSET APPEND": "$string $value",
@@ -196,7 +231,7 @@ TEMPLATES = {
 }
 # These commands visit every partition, so they are sent less often.
 RARE_TEMPLATES = {
-    "SCAN": "0 [MATCH $pattern] [COUNT 2] [TYPE set|TYPE hash|TYPE string|TYPE zset|TYPE list]",
+    "SCAN": "0 [MATCH $pattern] [COUNT 2] [TYPE set|TYPE hash|TYPE string|TYPE zset|TYPE list|TYPE stream]",
     "KEYS": "$pattern",
     "DBSIZE RANDOMKEY": "",
     "FLUSHDB FLUSHALL": "[SYNC|ASYNC]",
@@ -207,6 +242,7 @@ TRANSACTION_COMMANDS = {"MULTI", "EXEC", "DISCARD", "WATCH", "UNWATCH"}
 WAITS = {
     "(LPUSH|RPUSH) awaited ($element)...": "(BLPOP absent awaited 0|BRPOP awaited 0|BRPOPLPUSH awaited awaited 0"
     "|BLMOVE awaited moved $end $end 0|BLMPOP 0 2 absent awaited $end COUNT 2)",
+    "XADD awaited 5-* $member $value": "XREAD BLOCK 0 STREAMS absent awaited $start 0",
     "ZADD awaited ($score $member)...": "(BZPOPMIN absent awaited 0|BZPOPMAX awaited 0|BZMPOP 0 1 awaited MIN COUNT 2)",
 }
 # The replies of these commands describe the server or the connection, so they differ by design.
@@ -220,7 +256,7 @@ def choices(templates: dict[str, str]) -> list[tuple[str, str]]:
     return [(name, template) for names, template in templates.items() for name in names.split()]
 
 
-COMMON, RARE = choices(TEMPLATES), choices(RARE_TEMPLATES)
+COMMON, RARE, STREAMS = choices(TEMPLATES), choices(RARE_TEMPLATES), choices(STREAM_TEMPLATES)
 # Commands that add data are listed again, so that most keys exist most of the time.
 ADDING = {"SET", "SADD", "HSET", "ZADD", "PFADD", "LPUSH", "RPUSH"}
 WEIGHTED = COMMON + [choice for choice in COMMON if choice[0] in ADDING] * 4
@@ -243,9 +279,9 @@ def expand(template: str, random: Random) -> list[str]:
     return [word(token) for token in re.sub(r"([\[(])(.*?)[\])](\.\.\.)?", group, template).split()]
 
 
-def command(random: Random, always_valid: Container[str] = ()) -> list[str]:
+def command(random: Random, always_valid: Container[str] = (), among: list[tuple[str, str]] = WEIGHTED) -> list[str]:
     """Returns a random command. Unless it is `always_valid`, its last argument may be wrong, missing or surplus."""
-    name, template = random.choice(RARE if random.random() < 0.01 else WEIGHTED)
+    name, template = random.choice(RARE if random.random() < 0.01 else among)
     arguments = expand(template, random)
     # Only the cursor 0 means the same to both servers.
     ends_with_cursor = name.endswith("SCAN") and len(arguments) <= 2

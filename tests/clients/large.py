@@ -21,7 +21,7 @@ class Collection:
 
     def fill(self, key: str) -> Iterator[list[str]]:
         """Yields the commands that give `key` its entries."""
-        batch = self.size // BATCHES
+        batch = 1 if self.add == "XADD" else self.size // BATCHES
         for first in range(0, self.size, batch):
             yield [self.add, key, *" ".join(map(self.entry.format, range(first, first + batch))).split()]
 
@@ -36,6 +36,12 @@ COLLECTIONS = [
         "LPOP @a 1100; LMPOP 1 @a RIGHT COUNT 1100; RENAME @a @b; LRANGE @b 0 -1",
     ),
     Collection("RPUSH", "{0:0100000}", 100, "LRANGE @a 0 -1; LREM @a 0 absent; LTRIM @a 0 0; LLEN @a"),
+    Collection(
+        "XADD",
+        "1-{0} f {0:0100000}",
+        100,
+        "XRANGE @a - +; XREVRANGE @a + - COUNT 95; XREAD STREAMS @a 1-2; XADD @a MAXLEN 3 2 f v; XLEN @a",
+    ),
     Collection("SADD", "m{0}", 20_100, "SCARD @a; SMEMBERS @a; SMOVE @a @b m7; SDIFF @a @b; EXPIRE @a 9000; DEL @a"),
     Collection(
         "SADD",

@@ -9,6 +9,7 @@
 //!  bits         bit commands
 //!  lists        list commands
 //!  blocking     blocking pops and moves
+//!  streams      streams, consumer groups and blocking reads
 //!  server       connection and introspection commands, unsupported commands
 //!  tidewater    TW.*: consistency, receipts, siblings, operation IDs
 //!  copy         RENAME, COPY, MOVE, SMOVE and SETRANGE
@@ -61,6 +62,7 @@ mod server;
 mod sessions;
 mod sorted_algebra;
 mod sorted_sets;
+mod streams;
 mod strings;
 mod tables;
 mod tidewater;

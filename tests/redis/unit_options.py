@@ -27,7 +27,11 @@ DATA = {
     "@zset": "ZADD @zset 1 a",
     "@list": "RPUSH @list a",
     "@hll": "PFADD @hll a",
+    "@stream": "XADD @stream 1 a 1",
+    "@grouped": "XADD @grouped 1 a 1",
 }
+# These commands give `@grouped` a group with a pending entry and a new one.
+GROUP = ["XGROUP CREATE @grouped g 0", "XREADGROUP GROUP g c STREAMS @grouped >", "XADD @grouped 2 a 1"]
 READS = {
     "GET MGET STRLEN BITCOUNT EXISTS TOUCH TYPE TTL PTTL EXPIRETIME PEXPIRETIME": "@text",
     "GETRANGE SUBSTR": "@text 0 1",
@@ -47,6 +51,11 @@ READS = {
     "LLEN": "@list",
     "LINDEX LPOS": "@list 0",
     "LRANGE": "@list 0 -1",
+    "XLEN": "@stream",
+    "XRANGE XREVRANGE": "@stream 1 1",
+    "XREAD": "STREAMS @stream 0",
+    "XINFO": "STREAM @stream",
+    "XPENDING": "@grouped g",
     "PFCOUNT": "@hll",
     "TW.GET TW.FLAG": "@new",
     "OBJECT": "ENCODING @text",
@@ -89,6 +98,14 @@ WRITES = {
     "BRPOPLPUSH": "@list @new 1",
     "LMPOP": "1 @list LEFT",
     "BLMPOP": "1 1 @list LEFT",
+    "XADD": "@new * a 1",
+    "XDEL": "@stream 1",
+    "XTRIM": "@stream MAXLEN 0",
+    "XSETID": "@stream 2",
+    "XGROUP": "CREATE @stream g 0",
+    "XREADGROUP": "GROUP g c STREAMS @grouped >",
+    "XACK": "@grouped g 1",
+    "XCLAIM XAUTOCLAIM": "@grouped g d 0 1",
     "PFMERGE": "@new @hll",
     "TW.FLAG": "@new ON",
 }
@@ -139,7 +156,8 @@ class Run:
         self.stem = f"{TAG}{os.urandom(6).hex()}"
 
     def data(self):
-        return [DATA[word].replace("@", self.stem) for word in self.command.split() if word in DATA]
+        lines = [DATA[word] for word in self.command.split() if word in DATA]
+        return [line.replace("@", self.stem) for line in lines + GROUP * ("@grouped" in self.command)]
 
     def send(self, prefix):
         lines = [line.format(prefix, self.command).replace("@", self.stem) for line in PLACES[self.place]]

@@ -5,6 +5,7 @@ use crate::data::list::{End, ListOp};
 use crate::data::operation::{FlagOp, HashOp, KeyOp, Operation, SetOp, SiblingsOp, StringOp};
 use crate::data::sorted::{Range, SortedOp};
 use crate::data::stream::StreamOp;
+use crate::data::stream_group::GroupAction;
 
 /// Returns the command that does the same as `operation`, or `None` if no single command does.
 pub(crate) fn command(operation: Operation<'_>) -> Option<&'static str> {
@@ -48,7 +49,14 @@ pub(crate) fn command(operation: Operation<'_>) -> Option<&'static str> {
         Operation::List(op) => return list_command(op),
         Operation::Stream(StreamOp::Length) => "xlen",
         Operation::Stream(StreamOp::Range(_) | StreamOp::Page(_) | StreamOp::Head) => "xrange",
-        Operation::Stream(_) | Operation::Group(_) => return None,
+        Operation::Stream(StreamOp::Info) => "xinfo|stream",
+        Operation::Stream(_) => return None,
+        Operation::Group(op) => match op.action {
+            GroupAction::Groups | GroupAction::Export => "xinfo|groups",
+            GroupAction::Consumers => "xinfo|consumers",
+            GroupAction::Pending { .. } => "xpending",
+            _ => return None,
+        },
         Operation::Sorted(op) => return sorted_command(op),
         Operation::HyperLogLog(SketchOp::Merge(_)) => "pfadd",
         Operation::HyperLogLog(SketchOp::Count | SketchOp::Registers) => "pfcount",
