@@ -237,6 +237,11 @@ impl OwnRows {
         self == OwnRows::Of(Type::Hash)
     }
 
+    /// Returns true if the value that a write returns is the name of its new row, as for `XADD`.
+    pub fn are_named_in_replies(self) -> bool {
+        self == OwnRows::Of(Type::Stream)
+    }
+
     /// Returns true if the score index lists these rows.
     pub fn are_scored(self) -> bool {
         self == OwnRows::Of(Type::SortedSet)

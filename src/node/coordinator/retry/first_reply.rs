@@ -116,10 +116,11 @@ impl InFlightRequest {
     }
 
     /// Returns true if `reply`, which was derived from the log, must be the first attempt's. The log shows whether a condition
-    /// held and which members a pop took. It shows no earlier value or count.
+    /// held, which members a pop took and which ID an entry got. It shows no earlier value or count.
     fn is_exact(&self, reply: &Reply) -> bool {
         self.has_one_possible_reply()
             || self.needs.is_conditional() && matches!(reply, Reply::Bool(_) | Reply::Members(_) | Reply::Pairs(_))
+            || self.needs.rows.are_named_in_replies() && matches!(reply, Reply::Value(_))
     }
 
     /// Marks the request as a duplicate whose reply must be looked up.
