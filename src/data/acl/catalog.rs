@@ -86,7 +86,7 @@ const ROWS: &[(Base, &str, &str)] = &[
     (WRITE, "keyspace slow", "del rename copy"),
     (WRITE, "keyspace fast", "unlink expire pexpire expireat pexpireat persist renamenx move"),
     (READ, "keyspace fast", "exists touch type ttl pttl expiretime pexpiretime dbsize"),
-    (READ, "keyspace slow", "object|* object|encoding scan randomkey tw.changes"),
+    (READ, "keyspace slow", "object|* object|encoding scan randomkey"),
     (READ, "keyspace slow dangerous", "keys"),
     (READ, "fast", "lolwut tw.get tw.where"),
     (WRITE, "fast", "tw.flag tw.put"),
@@ -149,7 +149,7 @@ const ADDED_ROWS: &[(Base, &str, &str)] = &[
 ];
 
 /// The commands that the third edition adds.
-const STREAM_ROWS: &[(Base, &str, &str)] = &[
+const THIRD_ROWS: &[(Base, &str, &str)] = &[
     (WRITE, "stream fast", "xadd xdel xsetid xack xclaim xautoclaim"),
     (WRITE, "stream slow", "xtrim xgroup|* xgroup|create xgroup|setid xgroup|destroy"),
     (WRITE, "stream slow", "xgroup|createconsumer xgroup|delconsumer"),
@@ -157,6 +157,7 @@ const STREAM_ROWS: &[(Base, &str, &str)] = &[
     (READ, "stream fast", "xlen"),
     (READ, "stream slow", "xrange xrevrange xpending xinfo|* xinfo|stream xinfo|groups xinfo|consumers"),
     (READ, "stream slow blocking", "xread"),
+    (READ, "keyspace slow", "tw.changes"),
 ];
 
 /// The commands that no rule can remove: those that need no login, and the prefixes of other commands.
@@ -169,7 +170,7 @@ const UNSUPPORTED: &str = "\
      psync replconf replicaof restore restore-asking save shutdown slaveof sort sort_ro swapdb sync waitaof";
 
 static COMMANDS: LazyLock<BTreeMap<&str, CommandInfo>> = LazyLock::new(|| {
-    let editions = [(ROWS, 1_u8), (ADDED_ROWS, 2), (STREAM_ROWS, 3)];
+    let editions = [(ROWS, 1_u8), (ADDED_ROWS, 2), (THIRD_ROWS, 3)];
     let rows = editions.into_iter().flat_map(|(rows, edition)| rows.iter().map(move |row| (row, edition)));
     let each = rows.flat_map(|(&(base, groups, names), edition)| {
         names.split(' ').map(move |name| CommandInfo {

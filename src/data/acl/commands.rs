@@ -148,8 +148,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_denial_of_the_second_edition_covers_the_stream_commands_of_its_group() {
-        for group in ["fast", "slow", "blocking", "list"] {
+    fn a_denial_of_the_second_edition_covers_the_later_commands_of_its_group() {
+        for group in ["fast", "slow", "blocking", "list", "keyspace"] {
             let mut current = CommandRules::default();
             current.set(Selection::Group(group), false);
             let mut second = current.clone();
