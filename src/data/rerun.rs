@@ -6,6 +6,7 @@ use super::list::ListOp;
 use super::op::Condition;
 use super::operation::{FlagOp, HashOp, Operation, SetOp, SiblingsOp};
 use super::sorted::{self, Range, ScoreChange, SortedOp};
+use super::stream_group::GroupAction;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Rerun {
@@ -38,6 +39,9 @@ impl Operation<'_> {
             Self::HyperLogLog(SketchOp::Merge(_)) => Rerun::Irreversible,
             Self::Sorted(op) => of_sorted(op),
             Self::List(op) => of_list(op),
+            Self::Group(op) if matches!(op.action, GroupAction::Read { .. }) => Rerun::Irreversible,
+            // A marker would hide a group's row, or a pending entry that a later cursor has passed.
+            Self::Group(_) => Rerun::Merges,
             Self::Stream(op) if op.access() == Access::Write => Rerun::Supersedes,
             // Any number of trims leaves the entries that one of them must keep.
             Self::Stream(_) => Rerun::Merges,

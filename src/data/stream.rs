@@ -204,6 +204,7 @@ pub(crate) enum StreamError {
     BelowLastEntry,
     BelowDeleted,
     TooFewAdded,
+    NameTooLong,
 }
 
 /// An entry of a stream.

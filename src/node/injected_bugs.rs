@@ -292,6 +292,8 @@ injected_bugs! {
     StreamIdsUntagged = 411, "stream_ids_untagged": "two coordinators never choose the same automatic stream ID";
     StreamHeadsUnwritten = 412, "stream_heads_unwritten": "a stream keeps its last ID when its last entry is removed";
     AnyOwnerReadsStreams = 413, "any_owner_reads_streams": "the coordinator of a stream's additions answers its range reads";
+    GroupCursorIsId = 414, "group_cursor_is_id": "a group delivers an entry that arrives behind a later ID";
+    GroupCursorClosesGaps = 415, "group_cursor_closes_gaps": "a group's cursor gains only the dots that its read has covered";
     EstimatedLengthsTrimmed = 416, "estimated_lengths_trimmed": "a trim does not trust an estimated length";
     PartialPagesPassed = 340, "partial_pages_passed": "the feed's cursor gains only the dots whose keys were listed";
     LogStartIgnored = 341, "log_start_ignored": "the feed resets a partition whose log lacks the cursor's next dots";

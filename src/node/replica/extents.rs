@@ -12,6 +12,7 @@ use crate::node::types::facts::Reach;
 use crate::node::types::needs::Handling;
 use crate::node::types::walk::{Walk, WalkLimits};
 use crate::storage::{Extent, Space};
+use crate::wire::carriers::group::Lookup;
 use crate::wire::carriers::op::Decoded;
 use crate::wire::carriers::scope::Window;
 use crate::wire::carriers::stretch::Stretch;
@@ -140,7 +141,7 @@ impl Prediction {
         use Component::{Counter, Field, FieldCounter, FieldRetry, Flag, Member, Register, Retry, Sibling};
         match scope {
             Scope::Fields(_) if Window::of(scope).is_some() => self.add_score_index(),
-            Scope::Fields(_) if Stretch::of(scope).is_some() => {}
+            Scope::Fields(_) if Stretch::of(scope).is_some() || Lookup::of(scope).is_some() => {}
             Scope::Fields(fields) => {
                 for field in fields.iter().take(ROWS_MAX) {
                     self.add_row(&Path::new(Field, field.clone()));

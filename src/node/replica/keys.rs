@@ -30,7 +30,7 @@ pub(super) fn checkpoint_key(partition: Partition) -> Vec<u8> {
     tagged(b's', partition)
 }
 
-fn dot_bytes(dot: Dot) -> [u8; 16] {
+pub(super) fn dot_bytes(dot: Dot) -> [u8; 16] {
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&dot.incarnation.0.to_be_bytes());
     bytes[8..].copy_from_slice(&dot.counter.to_be_bytes());

@@ -30,6 +30,7 @@ use crate::data::op::Key;
 use crate::data::path::{Component, Path, field_prefix, key_prefix, lookup_key, place_start, row_key};
 use crate::data::row::{Register, Row};
 use crate::storage::{Space, StoreError};
+use crate::wire::carriers::group::Lookup;
 use crate::wire::carriers::scope::Window;
 use crate::wire::carriers::stretch::Stretch;
 use crate::wire::codec;
@@ -107,6 +108,9 @@ impl Replica {
         }
         if let Some(stretch) = Stretch::of(scope) {
             return self.read_stretch(overlay, key, &stretch, None);
+        }
+        if let Some(lookup) = Lookup::of(scope) {
+            return self.read_lookup(overlay, key, lookup, None);
         }
         let partition = self.partition_of(key);
         let prefix = key_prefix(partition, key);
@@ -191,6 +195,9 @@ impl Replica {
         }
         if let Some(stretch) = Stretch::of(scope) {
             return self.read_stretch(overlay, key, &stretch, Some(how));
+        }
+        if let Some(lookup) = Lookup::of(scope) {
+            return self.read_lookup(overlay, key, lookup, Some(how));
         }
         let partition = self.partition_of(key);
         let prefix = key_prefix(partition, key);
@@ -392,7 +399,11 @@ impl Replica {
     /// Returns the digest of the rows in `scope`, computed from the cache. `None` means that the cache cannot answer.
     pub fn held_digest(&self, overlay: &Overlay, key: &Key, scope: &Scope) -> Option<u128> {
         // The end of a page depends on its rows, so neither a page nor a window can be selected by path alone.
-        if matches!(scope, Scope::Page { .. }) || Window::of(scope).is_some() || Stretch::of(scope).is_some() {
+        if matches!(scope, Scope::Page { .. })
+            || Window::of(scope).is_some()
+            || Stretch::of(scope).is_some()
+            || Lookup::of(scope).is_some()
+        {
             return None;
         }
         let prefix = key_prefix(self.partition_of(key), key);

@@ -15,6 +15,7 @@ mod flag;
 mod flush;
 pub(crate) mod generation;
 pub(crate) mod generation_pool;
+pub(crate) mod group;
 mod hash;
 mod hyperloglog;
 pub(crate) mod key;

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::group::rows::Decided;
+use super::group::walk::GroupWalk;
 use super::list::selection::Selection;
 use super::list::walk::ListWalk;
 use super::sorted::range_walk::RangeWalk;
@@ -36,6 +38,7 @@ pub(crate) enum Walk {
     Sorted(Box<RangeWalk>),
     List(Box<ListWalk>),
     Stream(Box<StreamWalk>),
+    Group(Box<GroupWalk>),
 }
 
 /// The state of a walk after a read phase.
@@ -53,6 +56,7 @@ pub(crate) enum Narrowed {
     Sorted(Box<SortedOp>),
     List(Box<Selection>),
     Stream(Arc<dyn Steps>, Vec<Listed>),
+    Group(Box<Decided>),
 }
 
 impl Narrowed {
@@ -61,6 +65,7 @@ impl Narrowed {
             Self::Sorted(op) => op.answer(found),
             Self::List(selection) => selection.reply(),
             Self::Stream(steps, lists) => steps.reply(lists, found),
+            Self::Group(decided) => decided.reply.clone(),
         }
     }
 
@@ -69,6 +74,7 @@ impl Narrowed {
             Self::Sorted(op) => op.plan(out, facts),
             Self::List(selection) => selection.plan(out, facts),
             Self::Stream(steps, lists) => steps.write(lists, out, facts),
+            Self::Group(decided) => Ok(decided.plan(out, facts)),
         }
     }
 }
@@ -91,6 +97,7 @@ impl Walk {
             Self::Sorted(walk) => walk.scope(),
             Self::List(walk) => walk.scope(),
             Self::Stream(walk) => walk.scope(),
+            Self::Group(walk) => walk.scope(),
         }
     }
 
@@ -100,6 +107,7 @@ impl Walk {
             Self::Sorted(walk) => walk.expired(),
             Self::List(walk) => walk.expired(),
             Self::Stream(walk) => walk.expired(),
+            Self::Group(walk) => walk.expired(),
         }
     }
 
@@ -120,6 +128,7 @@ impl Walk {
             Self::Sorted(_) => return None,
             Self::List(walk) => walk.align(replies, hinted),
             Self::Stream(walk) => walk.align(replies, hinted),
+            Self::Group(walk) => walk.align(replies, hinted),
         }
         Some(Scope::AllFields)
     }
@@ -135,6 +144,7 @@ impl Walk {
             Self::Sorted(walk) => walk.whole_limit().is_none(),
             Self::List(walk) => walk.has_progress(),
             Self::Stream(walk) => walk.has_progress(),
+            Self::Group(walk) => walk.has_progress(),
         }
     }
 
@@ -144,6 +154,7 @@ impl Walk {
             Self::Sorted(walk) => walk.is_counting(),
             Self::List(walk) => walk.may_pause(),
             Self::Stream(walk) => !walk.has_progress(),
+            Self::Group(walk) => !walk.has_progress(),
         }
     }
 
@@ -160,6 +171,7 @@ impl Walk {
             Self::Sorted(walk) => walk.absorb(rows, evaluated, next, wall_ms),
             Self::List(walk) => walk.absorb(rows, evaluated, wall_ms),
             Self::Stream(walk) => walk.absorb(rows, evaluated, wall_ms),
+            Self::Group(walk) => walk.absorb(rows, evaluated, wall_ms),
         }
     }
 }

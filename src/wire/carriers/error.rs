@@ -19,7 +19,7 @@ const MEMBER_LIMIT: &str = " bytes; a sorted set allows at most ";
 const FEATURES: [Feature; 6] =
     [Feature::Namespaces, Feature::NewTypes, Feature::Transactions, Feature::Lists, Feature::Feed, Feature::Streams];
 /// The mistakes whose text is constant.
-const MISTAKES: [Invalid; 15] = [
+const MISTAKES: [Invalid; 16] = [
     Invalid::Namespace,
     Invalid::ReservedField,
     Invalid::Malformed,
@@ -35,6 +35,7 @@ const MISTAKES: [Invalid; 15] = [
     Invalid::Stream(StreamError::BelowLastEntry),
     Invalid::Stream(StreamError::BelowDeleted),
     Invalid::Stream(StreamError::TooFewAdded),
+    Invalid::Stream(StreamError::NameTooLong),
 ];
 
 impl From<Failure> for RequestError {
@@ -87,6 +88,7 @@ fn stream_text(error: StreamError) -> &'static str {
         StreamError::BelowLastEntry => "The ID specified in XSETID is smaller than the target stream top item",
         StreamError::BelowDeleted => "The ID specified in XSETID is smaller than current max_deleted_entry_id",
         StreamError::TooFewAdded => "The entries_added specified in XSETID is smaller than the target stream length",
+        StreamError::NameTooLong => "the name of a consumer group or a consumer may have at most 1024 bytes",
     }
 }
 

@@ -12,6 +12,7 @@
 //! | `scope` | a range of a sorted set, and its summary | a reserved name in `Scope::Fields`, and a sibling row |
 //! | `stretch` | a part of a list or a stream, and its outline | the same |
 //! | `expired` | the expiry rows by which those two reads skip entries | further TTL generations in their lists |
+//! | `group` | the new or pending entries of a consumer group, and their report | a reserved name in `Scope::Fields`, and a sibling row |
 //! | `abridged` | a read without the key's garbage | a reserved digest in `Body::Read` |
 //! | `attempt` | an earlier attempt with an unknown outcome | `Request::alike` together with `Request::mixes` |
 //! | `first_reply` | the reply to a write, for its retries | a delta's anchor, a log entry's row, or further operation IDs |
@@ -25,6 +26,7 @@ mod attempt;
 mod error;
 pub(crate) mod expired;
 pub(crate) mod first_reply;
+pub(crate) mod group;
 pub(crate) mod op;
 pub(crate) mod probe;
 pub(crate) mod reply;

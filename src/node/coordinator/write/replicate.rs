@@ -233,7 +233,7 @@ impl Coordinator {
                 if replicating.rounds < ROUNDS_MAX
                     && !running.has_exceeded(cx, from)
                     && !running.timestamping.retry_read_is_quorum
-                    && running.needs.handling != Handling::KeepsTimestamp
+                    && !matches!(running.needs.handling, Handling::KeepsTimestamp | Handling::HandsOut)
                     && cx.options.planted != InjectedBug::NotStampedAgain
                     && replicating.payload.is_timestamped(running.needs) =>
             {

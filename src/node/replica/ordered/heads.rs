@@ -12,6 +12,7 @@ use super::list_index::{Chain, IndexKey, ListEntry, index_prefix, row_in};
 use super::score_index::{
     ASCENDING, LIST_HEADER, first_key, has_entries, section_start, sorted_section, unsorted_section,
 };
+use crate::data::id::Dot;
 use crate::data::list::End;
 use crate::data::path::{Component, split_row_key};
 use crate::data::row::{Generation, Row};
@@ -33,6 +34,8 @@ pub(in crate::node::replica) enum Head {
     List(Vec<Chain>),
     /// Both fields may still reflect entries that have been removed.
     Sorted { generations: Vec<Generation>, has_unsorted: bool },
+    /// The dot of each writer's first entry in a stream, sorted.
+    Writers(Vec<Dot>),
 }
 
 impl Head {
@@ -44,13 +47,19 @@ impl Head {
         if let Self::Sorted { generations, .. } = self { generations } else { &[] }
     }
 
+    pub fn writers(&self) -> &[Dot] {
+        if let Self::Writers(firsts) = self { firsts } else { &[] }
+    }
+
     pub fn has_unsorted(&self) -> bool {
         matches!(self, Self::Sorted { has_unsorted: true, .. })
     }
 
     pub fn bytes(&self) -> usize {
         let ids = self.chains().iter().flat_map(|chain| chain.ends.iter().flatten());
-        ids.map(|id| OVERHEAD_BYTES + id.len()).sum::<usize>() + 8 * self.generations().len()
+        ids.map(|id| OVERHEAD_BYTES + id.len()).sum::<usize>()
+            + 8 * self.generations().len()
+            + size_of_val(self.writers())
     }
 }
 
@@ -120,7 +129,7 @@ impl Replica {
         self.journal.is_some() || overlay.deleted_ranges(Space::Rows).next().is_some()
     }
 
-    fn head(
+    pub(super) fn head(
         &mut self,
         overlay: &Overlay,
         prefix: &[u8],

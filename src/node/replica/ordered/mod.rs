@@ -3,8 +3,11 @@
 //! Each replica derives its own indexes from its rows. `list_index` and `score_index` update them in the batch that changes
 //! a row, and `list_read` and `score_read` use them to find the rows of a range. `heads` keeps in memory what every such
 //! access needs first, `direct` answers a read from an index alone, and `legacy` has the entries that only earlier releases read.
+//! `dot_index` orders a stream's entries by dot, and `group_read` finds there the entries that are new to a consumer group.
 
 mod direct;
+mod dot_index;
+mod group_read;
 pub(super) mod heads;
 pub(crate) mod legacy;
 mod list_index;

@@ -11,6 +11,7 @@
 //!   UNSORTED    member                                                                 empty
 //!   SKETCH      block u8 (marks the key as a HyperLogLog)                              empty
 //!   LIST_HEADER, LIST_ENTRIES and STREAM: see `list_index`
+//!   WRITERS and DOTS: see `dot_index`
 //! ```
 //!
 //! Entries are grouped by TTL generation, so a read
@@ -24,7 +25,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::heads::ListEnds;
-use super::{legacy, list_index};
+use super::{dot_index, legacy, list_index};
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::collect::CollectTree;
 use crate::data::id::{Dot, Incarnation, Partition};
@@ -55,6 +56,8 @@ const SKETCH: u8 = 3;
 pub(super) const LIST_HEADER: u8 = 4;
 pub(super) const LIST_ENTRIES: u8 = 5;
 pub(super) const STREAM: u8 = 6;
+pub(super) const WRITERS: u8 = 7;
+pub(super) const DOTS: u8 = 8;
 
 /// Marks an index entry whose score depends on which of the member's rows have expired, so a read must check the rows.
 pub(super) const TENTATIVE: &[u8] = &[1];
@@ -75,7 +78,7 @@ pub(in crate::node::replica) struct ScoreIndex {
     /// For each partition that was examined: false if it certainly has no reserved field.
     in_use: BTreeMap<Partition, bool>,
     pub(super) ends: ListEnds,
-    /// The committed rows of the members that the current batch has changed, by storage key, where the write has read them.
+    /// The committed rows of the members and stream entries that the batch has changed, by storage key, where the write has read them.
     former_rows: BTreeMap<Bytes, Option<Row>>,
     /// No descending entry of this lane precedes this key.
     pub(super) cleaned_upto: Vec<u8>,
@@ -86,12 +89,17 @@ pub(in crate::node::replica) struct ScoreIndex {
 impl ScoreIndex {
     /// Keeps `row`, which a write is about to replace at the storage key `at`, so that the index need not read it again.
     pub fn note_former_row(&mut self, overlay: &Overlay, at: &Bytes, path: &Path, row: Option<&Row>) {
-        if Type::of_path(path) == Some(Type::SortedSet)
+        if (Type::of_path(path) == Some(Type::SortedSet) || Section::ENTRIES.name_at(path).is_some())
             && self.former_rows.len() < FORMER_ROWS_MAX
             && !overlay.touches(Space::Rows, at)
         {
             self.former_rows.insert(at.clone(), row.cloned());
         }
+    }
+
+    /// Returns the committed row at the storage key `at`, which the current batch has changed.
+    pub(super) fn take_former_row(&mut self, overlay: &Overlay, at: &[u8]) -> Result<Option<Row>, StoreError> {
+        self.former_rows.remove(at).map_or_else(|| get_row(&Overlay::new(overlay.store()), at), Ok)
     }
 
     /// Returns the state for a fork of the partition, which cannot find the current batch's types in the stored index.
@@ -162,6 +170,11 @@ impl Replica {
                 if let Err(error) = self.index_list(overlay, prefix, &section, &rest[..count], &mut rules.current) {
                     self.scores.failure = Some(error);
                 }
+                if section == Section::ENTRIES
+                    && let Err(error) = self.index_dots(overlay, prefix, &rest[..count])
+                {
+                    self.scores.failure = Some(error);
+                }
                 rest = &rest[count..];
             }
         }
@@ -196,11 +209,7 @@ impl Replica {
         let new = entries(prefix, field, regrouped.as_ref().unwrap_or(&object));
         for path in paths {
             let at = lookup_key(prefix, &path);
-            let former = match self.scores.former_rows.remove(&at[..]) {
-                Some(row) => row,
-                None => get_row(&Overlay::new(overlay.store()), &at)?,
-            };
-            match former {
+            match self.scores.take_former_row(overlay, &at)? {
                 Some(row) => object.rows.insert(path, row),
                 None => object.rows.remove(&path),
             };
@@ -370,7 +379,10 @@ pub(crate) fn implied_by(prefix: &[u8], object: &Object) -> Vec<(Vec<u8>, Vec<u8
         }
     }
     let all = fields.into_iter().flat_map(|(field, rows)| entries(prefix, &field, &object.regrouped(rows)));
-    all.map(|(key, value)| (key, value.to_vec())).chain(list_index::implied_by(prefix, object)).collect()
+    all.map(|(key, value)| (key, value.to_vec()))
+        .chain(list_index::implied_by(prefix, object))
+        .chain(dot_index::implied_by(prefix, object))
+        .collect()
 }
 
 pub(super) fn section_start(prefix: &[u8], section: u8) -> Vec<u8> {

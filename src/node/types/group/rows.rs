@@ -1,0 +1,150 @@
+//! The values of a group's rows, which are part of the store format, and the changes that one operation makes to them.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::data::id::Dot;
+use crate::data::object::Object;
+use crate::data::op::Reply;
+use crate::data::path::Path;
+use crate::data::row::{Put, Register};
+use crate::data::section::Section;
+use crate::data::stream::{self, StreamId};
+use crate::node::types::generation::generation_for_addition;
+use crate::node::types::{Facts, Mutations};
+use crate::wire::carriers::group::Cursor;
+use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
+
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Group {
+    /// The timestamp of the `XGROUP CREATE` or `SETID` from which the cursor descends; 0 until that write has one.
+    pub placed: u64,
+    pub cursor: Cursor,
+    pub last_delivered: StreamId,
+    pub entries_read: Option<u64>,
+    /// No delivery has left a pending entry above this ID. Unlike `last_delivered`, it never falls.
+    pub highest: StreamId,
+}
+
+impl Group {
+    /// Merges the concurrent values of a group's row.
+    pub fn of<'a>(values: impl Iterator<Item = &'a Register>) -> Option<Self> {
+        values.filter_map(|value| decode(value.payload.as_deref()?)).reduce(Self::joined)
+    }
+
+    fn joined(self, other: Self) -> Self {
+        let (mut later, earlier) = if self.placed < other.placed { (other, self) } else { (self, other) };
+        // A group that was rewound or created again must not inherit the old cursor.
+        if later.placed == earlier.placed {
+            later.cursor.dots.join(&earlier.cursor.dots);
+            later.cursor.start = later.cursor.start.min(earlier.cursor.start);
+            later.last_delivered = later.last_delivered.max(earlier.last_delivered);
+            later.entries_read = later.entries_read.max(earlier.entries_read);
+        }
+        Self { highest: later.highest.max(earlier.highest), ..later }
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct PendingRow {
+    pub consumer: Bytes,
+    pub delivered_ms: u64,
+    pub deliveries: u64,
+    /// The entry's dot, which shows whether an absent entry is deleted or has yet to arrive. `None` if an import found none.
+    pub entry: Option<Dot>,
+}
+
+impl PendingRow {
+    pub fn is_idle(&self, min_idle_ms: u64, wall_ms: u64) -> bool {
+        wall_ms.saturating_sub(self.delivered_ms) >= min_idle_ms
+    }
+}
+
+#[derive(PartialEq, Debug, Serialize, Deserialize)]
+pub(super) struct ConsumerRow {
+    pub seen_ms: u64,
+    pub active_ms: Option<u64>,
+}
+
+pub(super) fn decode<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
+    codec::decode_v7(value, MESSAGE_BYTES_MAX).ok()
+}
+
+/// The result of an operation whose reads have ended.
+#[derive(Debug)]
+pub(crate) struct Decided {
+    pub reply: Reply,
+    /// The new value of each changed row, or `None` for a removal.
+    pub changes: BTreeMap<Path, Option<Bytes>>,
+    pub group: Option<(Path, Group)>,
+}
+
+impl Decided {
+    /// The cursor comes after the pending entries, so that no first part of the write passes an entry without recording it.
+    pub fn plan(&self, out: &mut Mutations, facts: &Facts) -> Reply {
+        let (stamp, mut generation) = (out.mint.stamp, None);
+        let group = self.group.iter().map(|(path, group)| match group.placed {
+            0 => (path, codec::encode_v7(&Group { placed: stamp.hlc.0, ..group.clone() })),
+            _ => (path, codec::encode_v7(group)),
+        });
+        for (path, payload) in self.changes.iter().filter_map(|(path, value)| Some((path, value.clone()?))).chain(group)
+        {
+            let life = *generation.get_or_insert_with(|| generation_for_addition(out, facts, None));
+            out.put(path.clone(), facts.object, Put::Field { stamp, life, payload });
+        }
+        let removed = self.changes.iter().filter(|(_, value)| value.is_none());
+        out.remove(removed.map(|(path, _)| path.clone()).collect(), facts.object);
+        self.reply.clone()
+    }
+}
+
+/// The merged rows of one read phase, which always include the group's and the consumer's.
+pub(super) struct Page<'a> {
+    pub object: &'a Object,
+    pub wall_ms: u64,
+}
+
+impl Page<'_> {
+    /// Returns the latest live value of a row.
+    pub fn get<T: DeserializeOwned>(&self, path: &Path) -> Option<T> {
+        decode(self.object.register_in(self.object.rows.get(path)?, self.wall_ms)?.payload.as_deref()?)
+    }
+
+    pub fn group(&self, name: &[u8]) -> Option<Group> {
+        Group::of(stream::values(self.object, &Section::GROUPS, name, self.wall_ms))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::id::Incarnation;
+
+    fn dot(counter: u64) -> Dot {
+        Dot { incarnation: Incarnation(9), counter }
+    }
+
+    fn group(placed: u64, counters: &[u64]) -> Group {
+        let cursor = Cursor { dots: counters.iter().copied().map(dot).collect(), start: StreamId { ms: 2, seq: 3 } };
+        let (last_delivered, highest) = (StreamId { ms: 4, seq: 5 }, StreamId { ms: 7, seq: 8 });
+        Group { placed, cursor, last_delivered, entries_read: Some(6), highest }
+    }
+
+    #[test]
+    fn concurrent_cursors_unite_unless_one_was_placed_later() {
+        assert_eq!(group(1, &[1]).joined(group(1, &[3])), group(1, &[1, 3]));
+        assert_eq!(group(1, &[1]).joined(group(2, &[3])), group(2, &[3]));
+        assert_eq!(group(2, &[1]).joined(group(1, &[3])), group(2, &[1]));
+    }
+
+    #[test]
+    fn the_rows_are_part_of_the_store_format() {
+        let pending = PendingRow { consumer: "c".into(), delivered_ms: 2, deliveries: 3, entry: Some(dot(4)) };
+        assert_eq!(hex::encode(codec::encode_v7(&group(1, &[1, 3]))), "0701010901010903000203040501060708");
+        assert_eq!(hex::encode(codec::encode_v7(&pending)), "0701630203010904");
+        assert_eq!(hex::encode(codec::encode_v7(&ConsumerRow { seen_ms: 2, active_ms: Some(3) })), "07020103");
+    }
+}

@@ -1,0 +1,184 @@
+//! Runs the read phases of a group's operation, and makes the owners' replies cover the same rows.
+
+use std::collections::BTreeSet;
+use std::mem::take;
+
+use bytes::Bytes;
+
+use super::rows::{Decided, Page};
+use super::task::{LAST_ENTRY, Next, Task, Wanted};
+use crate::data::collect::CollectTree;
+use crate::data::list::End;
+use crate::data::mutation::Delta;
+use crate::data::object::Object;
+use crate::data::op::RequestError;
+use crate::data::path::Component;
+use crate::data::row::{Generation, Row};
+use crate::data::section::Section;
+use crate::data::stream::StreamId;
+use crate::data::stream_group::{DELIVERED_MAX, GroupAction as Action, GroupOp};
+use crate::node::types::list::align::{Aligned, Aligner};
+use crate::node::types::list::walk::LISTED_MAX;
+use crate::node::types::stream::walk::Listed;
+use crate::node::types::walk::{Narrowed, OwnerReply, Progress, WalkLimits};
+use crate::wire::carriers::group::{Lookup, Report};
+use crate::wire::carriers::reply::stream_reply;
+use crate::wire::carriers::stretch::{Part, Stretch};
+use crate::wire::message::Scope;
+
+#[derive(Debug)]
+enum Phase {
+    Stretch(Stretch),
+    Lookup(Lookup),
+}
+
+impl Phase {
+    fn new(Task { op, ids, .. }: &Task, wanted: Wanted, expired: &[Generation]) -> Self {
+        let (group, consumer) = (op.group.clone(), op.consumer().cloned());
+        let (ids, limit, cursor) = match wanted {
+            Wanted::Ids => (ids.iter().copied().take(LISTED_MAX as usize).collect(), 0, None),
+            Wanted::New(cursor, limit) => (Vec::new(), limit.clamp(1, DELIVERED_MAX), cursor),
+            Wanted::Rows { section, from, after, limit } => {
+                // The names must be sorted.
+                let mut names = Vec::from_iter(consumer.map(|name| Section::consumers(&group).field(&name)));
+                names.extend([Section::GROUPS.field(&group), Section::HEAD.field(&[])]);
+                let (limit, expired) = (limit.clamp(1, LISTED_MAX) as u32, expired.to_vec());
+                let part = Part { section, until: None, names };
+                return Self::Stretch(Stretch { from, after, limit, counts_only: false, expired, since: None, part });
+            }
+        };
+        Self::Lookup(Lookup { group, consumer, ids, limit, cursor })
+    }
+}
+
+/// The progress of one request through a group's rows.
+#[derive(Debug)]
+pub(crate) struct GroupWalk {
+    task: Task,
+    phase: Phase,
+    aligner: Aligner,
+    report: Option<Report>,
+    expired: Vec<Generation>,
+    /// The placement and start ID of the group in the previous phase, if there was one. Both are zero without a group.
+    placement: Option<(u64, StreamId)>,
+}
+
+impl GroupWalk {
+    pub(super) fn new(op: &GroupOp, limits: WalkLimits) -> Self {
+        let task = Task::new(op.clone(), limits);
+        let phase = Phase::new(&task, task.first_read(), &[]);
+        Self { task, phase, aligner: Aligner::default(), report: None, expired: Vec::new(), placement: None }
+    }
+
+    pub fn scope(&self) -> Scope {
+        match &self.phase {
+            Phase::Stretch(stretch) => stretch.scope(),
+            Phase::Lookup(lookup) => lookup.scope(),
+        }
+    }
+
+    pub fn expired(&self) -> &[Generation] {
+        &self.expired
+    }
+
+    pub fn has_progress(&self) -> bool {
+        self.placement.is_some()
+    }
+
+    /// Drops every value that some owner may have left out, because the merge would take it for removed.
+    pub fn align(&mut self, replies: Vec<OwnerReply>, hinted: &[Delta]) {
+        let lookup = match &self.phase {
+            Phase::Stretch(stretch) => return self.aligner.align(stretch, replies, hinted),
+            Phase::Lookup(lookup) => lookup,
+        };
+        let reports: Option<Vec<Report>> = replies.iter().map(|(rows, _)| Report::of(rows)).collect();
+        let report = reports.and_then(|reports| reports.into_iter().reduce(Report::joined));
+        let answered = report.as_ref().map_or(0, |report| report.answered as usize);
+        let answered: BTreeSet<StreamId> = lookup.ids.iter().copied().take(answered).collect_tree();
+        let listing = report.as_ref().and_then(|report| Some((report, report.cursor.as_ref()?)));
+        let pending = Section::pending(&lookup.group);
+        for (rows, _) in replies {
+            rows.retain(|path, row| {
+                let Row::Field(values) = row else { return path.component == Component::Deadline };
+                let name = Section::ENTRIES.name_at(path).or_else(|| pending.name_at(path));
+                let Some(id) = name.as_deref().and_then(StreamId::from_bytes) else { return true };
+                values.retain(|value| match listing {
+                    Some((report, cursor)) => cursor.is_new(value.dot, id) && report.reaches(value.dot),
+                    None => answered.contains(&id),
+                });
+                !values.is_empty()
+            });
+        }
+        self.report = report;
+    }
+
+    /// Advances the walk with the merged `rows` of a read phase. `evaluated` has their expiries as they apply.
+    pub fn absorb(&mut self, rows: &Object, evaluated: &Object, wall_ms: u64) -> Result<Progress, RequestError> {
+        let next = self.advance(rows, &Page { object: evaluated, wall_ms })?;
+        let Task { op, read, changes, group, .. } = &mut self.task;
+        read.rows.extend(rows.of(Component::Deadline).map(|(path, row)| (path.clone(), row.clone())));
+        match next {
+            Next::Read(wanted) => {
+                self.phase = Phase::new(&self.task, wanted, &self.expired);
+                Ok(Progress::Continues)
+            }
+            Next::Done(reply) => {
+                // A write without effect repeats the removals that the last phase has shown, and needs their successors.
+                for (path, row) in rows.of(Component::Field) {
+                    read.rows.entry(path.clone()).or_insert_with(|| row.clone());
+                }
+                let group = group.take().map(|group| (Section::GROUPS.path(&op.group), group));
+                let decided = Decided { reply: stream_reply(&reply), changes: take(changes), group };
+                Ok(Progress::Done { rows: take(read), skipped: 0, narrowed: Some(Narrowed::Group(Box::new(decided))) })
+            }
+        }
+    }
+
+    fn advance(&mut self, rows: &Object, page: &Page) -> Result<Next, RequestError> {
+        let group = page.group(&self.task.op.group);
+        let placement = group.as_ref().map(|group| (group.placed, group.cursor.start)).unwrap_or_default();
+        if self.placement.replace(placement).is_some_and(|before| before != placement) {
+            self.task = Task::new(self.task.op.clone(), self.task.limits);
+            return Ok(Next::Read(self.task.first_read()));
+        }
+        // The last entry and the head then show whether the stream is missing too.
+        let lacks_group = group.is_none() && !matches!(self.task.op.action, Action::Create { .. } | Action::Groups);
+        if lacks_group && !matches!(self.phase, Phase::Stretch(Stretch { from: End::Right, .. })) {
+            return Ok(Next::Read(LAST_ENTRY));
+        }
+        let stretch = match &self.phase {
+            Phase::Stretch(stretch) => stretch,
+            Phase::Lookup(lookup) => {
+                let Some(report) = Report::of(&rows.rows).or(self.report.take()) else {
+                    return Err(RequestError::Protocol("an owner answered a read of a group without a report".into()));
+                };
+                return match lookup.limit {
+                    0 => self.task.take_ids(page, group.unwrap_or_default(), &report),
+                    _ => Ok(self.task.take_new(page, group.unwrap_or_default(), lookup, report)),
+                };
+            }
+        };
+        let (Aligned { end, unlisted, is_exact, .. }, expired) = self.aligner.take(rows, page.object, page.wall_ms)?;
+        let (section, from, limit) = (&stretch.part.section, stretch.from, u64::from(stretch.limit));
+        let beyond = |after, limit| Wanted::Rows { section: section.clone(), from, after, limit };
+        if expired != self.expired {
+            // The owners have read the wrong generations.
+            self.expired = expired;
+            return Ok(Next::Read(beyond(stretch.after.clone(), limit)));
+        }
+        let live =
+            page.object.of(Component::Field).filter(|(_, row)| page.object.register_in(row, page.wall_ms).is_some());
+        let mut names: Vec<Bytes> = live.filter_map(|(path, _)| section.name_at(path)).collect();
+        names.retain(|name| stretch.contains(name, end.as_ref()));
+        if from == End::Right {
+            names.reverse();
+        }
+        let length = names.len() as u64 + if stretch.after.is_none() && end.is_none() { 0 } else { unlisted };
+        let listed = Listed { names, length, is_exact, has_more: end.is_some() };
+        match end.map(|end| beyond(Some(end), 4 * limit)) {
+            Some(rest) if listed.names.is_empty() => Ok(Next::Read(rest)),
+            _ if from == End::Right => Ok(self.task.take_last_entry(page, group, &listed)),
+            rest => self.task.take_rows(page, section, &listed, rest),
+        }
+    }
+}

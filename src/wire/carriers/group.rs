@@ -1,0 +1,127 @@
+//! The reads of a consumer group that no stretch can express, carried like those of a list (`stretch`), and its replies.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::reply::of_stream_reply;
+use crate::data::context::Context;
+use crate::data::id::{Dot, Incarnation};
+use crate::data::op::Reply;
+use crate::data::path::{Component, Path};
+use crate::data::row::{Generation, Row, Sibling};
+use crate::data::stream::StreamId;
+use crate::data::stream_group::GroupReply;
+use crate::data::types::RESERVED;
+use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
+use crate::wire::message::Scope;
+
+/// The byte after [`RESERVED`] in the name that carries a lookup, and in the name of its report's row.
+const LOOKUP: &[u8] = b"g";
+
+/// The entries that a group has passed. This type is also part of the store format.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Cursor {
+    pub dots: Context,
+    pub start: StreamId,
+}
+
+impl Cursor {
+    pub fn is_new(&self, dot: Dot, id: StreamId) -> bool {
+        id > self.start && !self.dots.contains(dot)
+    }
+}
+
+/// Asks for the rows of a group and a consumer, and either for the rows of `ids` or for new entries.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Lookup {
+    pub group: Bytes,
+    pub consumer: Option<Bytes>,
+    /// The IDs whose entries and pending entries are read.
+    pub ids: Vec<StreamId>,
+    /// The most new entries to list.
+    pub limit: u64,
+    /// Decides which entries are new. By default, the replica takes it from its own row of the group.
+    pub cursor: Option<Cursor>,
+}
+
+impl Lookup {
+    pub fn of(scope: &Scope) -> Option<Self> {
+        let Scope::Fields(fields) = scope else { return None };
+        let [name] = &fields[..] else { return None };
+        codec::decode_v7(name.strip_prefix(RESERVED)?.strip_prefix(LOOKUP)?, MESSAGE_BYTES_MAX).ok()
+    }
+
+    pub fn scope(&self) -> Scope {
+        Scope::Fields(vec![[RESERVED, LOOKUP, &codec::encode_v7(self)[..]].concat().into()])
+    }
+}
+
+/// A replica's description of its reply to a [`Lookup`].
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Report {
+    /// The replica's causal context at the moment of the read.
+    pub seen: Context,
+    /// The writers that have entries in the stream.
+    pub writers: Vec<Incarnation>,
+    /// The reply covers this many of the lookup's IDs.
+    pub answered: u64,
+    /// The cursor by which the replica has listed new entries, if it has.
+    pub cursor: Option<Cursor>,
+    /// The first unlisted entry of each writer that has one.
+    pub next: Vec<(Dot, StreamId)>,
+    /// The number of entries that were listed, or passed over because of their IDs.
+    pub examined: u64,
+}
+
+impl Report {
+    fn path() -> Path {
+        static NAME: LazyLock<Vec<u8>> = LazyLock::new(|| [RESERVED, LOOKUP].concat());
+        Path::new(Component::Sibling, Bytes::from_static(NAME.as_slice()))
+    }
+
+    /// Returns the row that carries this report in a reply, and is never stored.
+    pub fn row(&self) -> (Path, Row) {
+        let dot = Dot { incarnation: Incarnation(0), counter: 0 };
+        (Self::path(), Row::Sibling(Sibling { dot, life: Generation(0), payload: codec::encode_v7(self) }))
+    }
+
+    pub fn of(rows: &BTreeMap<Path, Row>) -> Option<Self> {
+        let Row::Sibling(sibling) = rows.get(&Self::path())? else { return None };
+        codec::decode_v7(&sibling.payload, MESSAGE_BYTES_MAX).ok()
+    }
+
+    /// Returns true if `dot` precedes its writer's first unlisted entry.
+    pub fn reaches(&self, dot: Dot) -> bool {
+        self.next.iter().all(|(next, _)| next.incarnation != dot.incarnation || dot < *next)
+    }
+
+    /// Ends the listing of each writer before the earliest of its entries in `unlisted`.
+    pub fn end_before(&mut self, unlisted: impl IntoIterator<Item = (Dot, StreamId)>) {
+        self.next.extend(unlisted);
+        self.next.sort_unstable();
+        self.next.dedup_by_key(|(dot, _)| dot.incarnation);
+    }
+
+    /// Describes the part that two replies both cover.
+    pub fn joined(mut self, other: Self) -> Self {
+        self.seen.join(&other.seen);
+        self.writers.extend(other.writers);
+        self.end_before(other.next);
+        let cursor = other.cursor.filter(|cursor| self.cursor.as_ref() == Some(cursor));
+        Self {
+            cursor,
+            answered: self.answered.min(other.answered),
+            examined: self.examined.max(other.examined),
+            ..self
+        }
+    }
+}
+
+impl GroupReply {
+    pub(crate) fn of(reply: &Reply) -> Option<Self> {
+        of_stream_reply(reply)
+    }
+}
