@@ -66,6 +66,7 @@ impl Stream {
                 (self.exists, self.cursor) = (true, cursor.or(start).or(Some(self.last)));
                 GroupReply::Count(cursor.is_none().into())
             }
+            (GroupAction::Ack { .. }, None) => GroupReply::NoGroup,
             _ if !self.exists => GroupReply::NoStream,
             (_, None) => GroupReply::NoGroup,
             (GroupAction::Read { consumer, count, no_ack }, Some(cursor)) => {

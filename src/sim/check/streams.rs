@@ -181,7 +181,8 @@ impl<'a> Stream<'a> {
                 // Only the head or a later entry stands for a removed entry, and another coordinator may have missed both.
                 let all = higher().flat_map(|it| it.removals.iter().copied().chain([it.change]));
                 let all = Vec::from_iter(all.filter(|change| change.at_us <= add.ended_us));
-                let is_alone = higher().all(|it| it.is_single) && self.has_one_coordinator(&all, add.ended_us);
+                let ran_once = all.iter().filter_map(|it| it.log.op_id).all(|op_id| self.world.ghost.is_single(op_id));
+                let is_alone = ran_once && self.has_one_coordinator(&all, add.ended_us);
                 if !self.world.exempts(Exemption::LateEntry, add, !is_alone && earlier.may_be_removed(add)) {
                     return Err(format!("the ID {id} of {add:?} is not above that of {earlier:?}"));
                 }
