@@ -37,7 +37,7 @@ pub(crate) enum GroupAction {
     Read { consumer: Bytes, count: u64, no_ack: bool },
     /// `Delivered`: the consumer's pending entries above `after`.
     Reread { consumer: Bytes, after: StreamId, count: u64 },
-    /// `Count`: the entries that were pending.
+    /// `Count`: the entries that were pending. A missing stream gives `NoGroup`.
     Ack { ids: Vec<StreamId> },
     /// `Delivered`.
     Claim { claim: Claim, ids: Vec<StreamId> },

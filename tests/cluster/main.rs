@@ -37,6 +37,7 @@ mod encrypted_backup;
 mod error_kinds;
 mod faults;
 mod feed;
+mod groups;
 mod guarantees;
 mod http_api;
 mod import_formats;

@@ -55,7 +55,7 @@ impl Replica {
                 _ if needs.handling == Handling::Counts && self.count_cache.has(&prediction.prefix) => {}
                 Some(Walk::Sorted(_)) => prediction.add_score_index(),
                 // A list's entries are found through its header, so none can be predicted.
-                Some(Walk::List(_) | Walk::Stream(_)) => {}
+                Some(Walk::List(_) | Walk::Stream(_) | Walk::Group(_)) => {}
                 None if needs.replaces() && !needs.has_pre_read() => {}
                 None => prediction.add_scope(&operation.scope(Reach::default())),
             }

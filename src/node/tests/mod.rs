@@ -17,6 +17,7 @@ mod flushes;
 mod forwarding;
 mod freshness;
 mod garbage;
+mod groups;
 mod health;
 mod indexes;
 mod late_attempts;

@@ -75,7 +75,8 @@ pub(crate) enum Handling {
     DeletesAll,
     /// The write is never repeated with a later timestamp, which could remove a newer value or revive a popped element.
     KeepsTimestamp,
-    /// The reply is the only copy of the entries that the write removes, so it is stored whenever a retry is possible.
+    /// The reply is the only copy of the entries that the write removes or delivers, so it is stored whenever a retry is
+    /// possible. The write keeps its timestamp too.
     HandsOut,
     /// The write changes the key's expiry. If `stores_rows` is set, the coordinator also stores the rows that it read
     /// from other replicas, so that its next addition to the key expires with them.

@@ -15,6 +15,7 @@ use crate::data::path::Component;
 use crate::data::row::{Put, Row};
 use crate::data::sorted::SortedOp;
 use crate::data::stream::StreamOp;
+use crate::data::stream_group::{GroupOp, GroupReply};
 use crate::data::terms::TermsError;
 use crate::ring::record::{Phase, Record};
 use crate::wire::admin::{AdminFrame, AdminReply, AdminRequest};
@@ -50,7 +51,8 @@ fn decoder(name: &str) -> Option<Decoder> {
     }
     decoders! {
         AdminFrame AdminReply AdminRequest Answer Body Changes Claim ClientMessage ClientMessageV7 Code Collection Component
-        Condition ControlBody DeadlineCondition Doom Envelope FaultOrder HandoverBody Kind Level LevelBody ListOp
+        Condition ControlBody DeadlineCondition Doom Envelope FaultOrder GroupOp GroupReply HandoverBody
+        Kind Level LevelBody ListOp
         NetworkFault Op Outcome Outline PathAndRow PeerFrame Phases ProxyMessage Put Question Record Refusal
         RelayMessage Reply RequestError Role Row Rows ScanRequest Scope SerialBody ServerMessage ServerMessageV7
         SetExpiry SketchOp SortedOp StreamOp Stretch Summary TermsError UsersMessage Verdict Window

@@ -332,6 +332,65 @@ fn streams() -> String {
         + &pin("RequestError", [RequestError::from(Failure::NotFinalized(Feature::Streams))])
 }
 
+fn consumer_groups() -> String {
+    use crate::data::stream::{Entry, StreamError, StreamId};
+    use crate::data::stream_group::{self, ClaimTime, Consumer, GroupAction, GroupInfo, GroupOp, GroupReply, Pending};
+    use crate::wire::carriers::group::{Cursor, Lookup, Report};
+    let (id, entries_read) = (StreamId { ms: 1, seq: 2 }, Some(3));
+    let op = |action| GroupOp { group: "g".into(), action };
+    let claim = |time| stream_group::Claim {
+        consumer: "c".into(),
+        min_idle_ms: 4,
+        just_id: true,
+        force: false,
+        time: Some(time),
+        retry_count: Some(6),
+        last_id: Some(id),
+    };
+    let consumers = vec![Consumer { name: "c".into(), seen_ms: 4, active_ms: Some(5), pending: 6 }];
+    let pending = vec![Pending { id, consumer: "c".into(), delivered_ms: 4, deliveries: 5 }];
+    let actions = [
+        GroupAction::Create { start: Some(id), entries_read, makes_stream: true },
+        GroupAction::SetId { start: None, entries_read },
+        GroupAction::Destroy,
+        GroupAction::CreateConsumer { consumer: "c".into() },
+        GroupAction::DeleteConsumer { consumer: "c".into(), from: id },
+        GroupAction::Read { consumer: "c".into(), count: 7, no_ack: true },
+        GroupAction::Reread { consumer: "c".into(), after: id, count: 7 },
+        GroupAction::Ack { ids: vec![id] },
+        GroupAction::Claim { claim: claim(ClaimTime::Idle(5)), ids: vec![id] },
+        GroupAction::AutoClaim { claim: claim(ClaimTime::At(5)), from: id, count: 7 },
+        GroupAction::Pending { from: StreamId::MIN, to: id, count: 7, consumer: Some("c".into()), min_idle_ms: 4 },
+        GroupAction::Consumers,
+        GroupAction::Groups,
+        GroupAction::Export,
+        GroupAction::Import { consumers: consumers.clone(), pending: pending.clone() },
+    ];
+    let info = GroupInfo { name: "g".into(), consumers: 4, pending: 5, last_delivered: id, entries_read, lag: Some(6) };
+    let entries = vec![Entry { id, value: "v".into() }];
+    let replies = [
+        GroupReply::NoStream,
+        GroupReply::NoGroup,
+        GroupReply::Count(7),
+        GroupReply::Partial { count: 7, rest: Box::new(op(GroupAction::Destroy)) },
+        GroupReply::Delivered { entries, deleted: vec![id], next: StreamId::MIN, is_new_consumer: true },
+        GroupReply::Pending { pending, now_ms: 7 },
+        GroupReply::Consumers { consumers, ends: Some((StreamId::MIN, id)), now_ms: 7 },
+        GroupReply::Groups(vec![info]),
+        GroupReply::Position { start: id, entries_read },
+    ];
+    let cursor = || Some(Cursor { dots: context(8), start: id });
+    let lookup = Lookup { group: "g".into(), consumer: Some("c".into()), ids: vec![id], limit: 7, cursor: cursor() };
+    let (writers, next) = (vec![Incarnation(21)], vec![(dot(5), id)]);
+    let report = Report { seen: context(8), writers, answered: 4, cursor: cursor(), next, examined: 6 };
+    pin("GroupOp", actions.map(op))
+        + &pin("GroupReply", replies)
+        + &pin("Op", [op(GroupAction::Destroy).into_op()])
+        + &pin("Scope", [lookup.scope()])
+        + &pin("PathAndRow", [report.row()])
+        + &pin("RequestError", [RequestError::from(StreamError::NameTooLong)])
+}
+
 fn failures() -> String {
     let codes = [
         Code::Command,
@@ -572,6 +631,7 @@ fn the_samples_of_version_9_keep_their_encodings() {
         successors(),
         increments(),
         bundles(),
+        consumer_groups(),
     ];
     let (actual, golden) = (groups.concat(), super::read(Path::new("tests/compat/version-9/messages.txt")));
     assert!(actual == golden, "an encoding has changed; this build writes:\n{actual}");

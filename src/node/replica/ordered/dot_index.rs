@@ -64,7 +64,7 @@ impl Replica {
         changed: &[(Bytes, Bytes)],
     ) -> Result<(), StoreError> {
         let head = self.writers_head(overlay, prefix)?;
-        let (mut firsts, mut removed_firsts) = (head.writers().to_vec(), Vec::new());
+        let (mut firsts, mut removed_firsts) = (head.writers().to_vec(), Vec::<Dot>::new());
         for (id, at) in changed {
             let old = dots_in(self.scores.take_former_row(overlay, at)?.as_ref());
             let new = dots_in(get_row(overlay, at)?.as_ref());

@@ -50,7 +50,7 @@ impl Replica {
             _ => None,
         });
 
-        let (head, mut new) = (self.writers_head(overlay, &prefix)?, Vec::new());
+        let (head, mut new) = (self.writers_head(overlay, &prefix)?, Vec::<(Dot, StreamId, ())>::new());
         // The index does not reflect the current batch yet.
         for (name, at) in pending_elements(overlay, &prefix, &Section::ENTRIES) {
             let id = StreamId::from_bytes(&name).ok_or_else(|| corrupt("a stream's row key"))?;

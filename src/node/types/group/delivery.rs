@@ -190,10 +190,36 @@ impl Task {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::id::Incarnation;
+    use crate::data::clock::{Hlc, Stamp};
+    use crate::data::id::{Incarnation, OpId};
+    use crate::data::object::Object;
+    use crate::data::provenance::{OperationTag, Provenance};
+    use crate::data::row::{Generation, Put};
+    use crate::data::stream_group::GroupOp;
+    use crate::node::types::walk::WalkLimits;
 
     fn dot(writer: u64, counter: u64) -> Dot {
         Dot { incarnation: Incarnation(writer), counter }
+    }
+
+    #[test]
+    fn a_superseded_entry_stays_new_and_a_hint_adds_only_its_own_dot() {
+        let (stamp, tag) = (Stamp { hlc: Hlc(1), incarnation: Incarnation(2) }, OperationTag::of(OpId([1; 16])));
+        let mut object = Object::new([(2, Some(tag)), (3, None), (6, None)].map(|(ms, operation)| {
+            let put = Put::Field { stamp, life: Generation(0), payload: "v".into() };
+            let row = Row::born(put, dot(1, ms), &[Provenance { written_ms: 1, operation }.to_dot()]);
+            (Section::ENTRIES.path(&StreamId { ms, seq: 0 }.to_bytes()), row)
+        }));
+        object.rows.insert(tag.marker(), Row::born(Put::Deadline { stamp, at_ms: Some(9) }, dot(2, 1), &[]));
+        let op = GroupOp { group: "g".into(), action: Action::Read { consumer: "c".into(), count: 9, no_ack: false } };
+        let mut task = Task::new(op, WalkLimits { reply_bytes: 1 << 20, ..WalkLimits::default() });
+        let lookup =
+            Lookup { group: "g".into(), consumer: None, ids: Vec::new(), limit: 9, cursor: Some(Cursor::default()) };
+        let seen = (1..=4).map(|counter| dot(1, counter)).collect();
+        let report = Report { seen, writers: vec![Incarnation(1)], ..Report::default() };
+        let next = task.take_new(&Page { object: &object, wall_ms: 1 }, Group::default(), &lookup, report);
+        assert!(matches!(next, Next::Done(GroupReply::Delivered { entries, .. }) if entries.len() == 2));
+        assert_eq!(task.group.unwrap().cursor.dots, Context::from_iter([1, 3, 4, 6].map(|counter| dot(1, counter))));
     }
 
     #[test]
