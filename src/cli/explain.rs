@@ -24,6 +24,7 @@ use crate::data::path::{Component, Path};
 use crate::data::row::{Generation, Row, Sibling, tally_is_live, tally_value};
 use crate::data::sorted;
 use crate::data::types::Type;
+use crate::node::types::stream::inspect;
 use crate::ring::layout::Member;
 use crate::wire::status::KeyStatus;
 
@@ -222,8 +223,11 @@ fn entries(path: &Path, row: &Row, wall_ms: u64) -> Vec<String> {
     }
 }
 
-/// Describes the row of a hash field, which may store an element of a list or a member of a sorted set.
+/// Describes the row of a hash field, which may store an element of a list, a part of a stream or a member of a sorted set.
 fn field_content(field: &Bytes, value: &[u8]) -> String {
+    if let Some((kind, name, content)) = inspect::describe(field, value) {
+        return format!("{kind} {} = {}", text(&name), shortened(&content));
+    }
     if let Some(id) = Type::List.entry(field) {
         return format!("element {} with ID {}", shortened(value), hex::encode(id));
     }

@@ -63,6 +63,11 @@ impl Section {
         Some((section, name))
     }
 
+    /// Returns the group whose pending entries or consumers this section holds.
+    pub fn group(&self) -> Option<&[u8]> {
+        self.0.get(6..)
+    }
+
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }

@@ -15,8 +15,11 @@ use crate::data::list::{self, End};
 use crate::data::object::Object;
 use crate::data::op::RequestError;
 use crate::data::row::Row;
+use crate::data::section::Section;
 use crate::data::sorted::{self, Position};
+use crate::data::stream;
 use crate::data::types::Type;
+use crate::node::types::stream::inspect;
 use crate::wire::status::KeyStatus;
 
 /// Longer values, members and fields are cut to about this many bytes.
@@ -46,7 +49,8 @@ pub(super) struct Replica {
 /// One live part of a value.
 #[derive(Serialize, ToSchema)]
 struct Entry {
-    /// `string`, `member`, `field`, `element`, `score`, `sketch` (a block of a HyperLogLog), `sibling` or `flag`.
+    /// `string`, `member`, `field`, `element`, `score`, `sketch` (a block of a HyperLogLog), `sibling` or `flag`. A stream has
+    /// `entry`, `head`, `group`, `pending` and `consumer`, whose values are text for people.
     kind: &'static str,
     /// The member or the field's name.
     name: Option<Blob>,
@@ -83,6 +87,15 @@ impl Replica {
             match Type::of_field(&field) {
                 Type::Hash => add("field", Some(field), Some(value)),
                 Type::HyperLogLog => add("sketch", Type::HyperLogLog.entry(&field), Some(value)),
+                Type::Stream => {
+                    let Some((section, name)) = Section::split(&field) else { continue };
+                    let values = stream::values(&object, &section, name, now_ms);
+                    for (kind, name, content) in
+                        values.filter_map(|it| inspect::describe(&field, it.payload.as_deref()?))
+                    {
+                        add(kind, Some(name), Some(content));
+                    }
+                }
                 _ => {}
             }
         }

@@ -21,7 +21,7 @@ use crate::data::list::{self, End, ListOp};
 use crate::data::op::{Condition, DeadlineCondition, Key, Op, Reply, RequestError, SetExpiry};
 use crate::data::sorted::{self, ScoreRule, Scored, Selection, SortedOp};
 use crate::data::types::Type;
-use crate::node::stream_copy::{Piece, StreamReader, rest_of_removal};
+use crate::node::stream_copy::{Piece, StreamReader};
 
 pub const COMMANDS: &[Command] = &[
     two_keys(keyed("rename", 3, WRITE | ISOLATED, "generic", "Rename a key", rename)),
@@ -194,18 +194,12 @@ impl Transfer {
     fn write_stream(self, pieces: Vec<Piece>, at_ms: Option<u64>) -> Plan {
         let bytes_max = self.batches.bytes_max;
         let additions = pieces.iter().flat_map(|piece| piece.writes(bytes_max)).collect();
-        let removed = pieces.iter().filter(|_| self.removes_source);
+        // Entries that were added meanwhile stay in the source.
+        let removed = pieces.iter().rev().filter(|_| self.removes_source);
         let mut removals: Vec<Op> = removed.flat_map(|piece| piece.removals(bytes_max)).collect();
         removals.dedup();
-        self.fill(additions, at_ms, move |this| this.remove_stream(removals))
-    }
-
-    /// Sends `removals` to the source, the last one first. Entries that were added meanwhile stay there.
-    fn remove_stream(self, mut removals: Vec<Op>) -> Plan {
-        let Some(op) = removals.pop() else { return Plan::Now(self.done) };
-        try_step(self.from.clone(), op, source_remains, move |reply| {
-            removals.extend(rest_of_removal(&reply));
-            self.remove_stream(removals)
+        self.fill(additions, at_ms, move |this| {
+            steps(this.from, removals.into(), source_remains, Box::new(move || Plan::Now(this.done)))
         })
     }
 

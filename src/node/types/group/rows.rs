@@ -49,7 +49,7 @@ impl Group {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct PendingRow {
+pub(crate) struct PendingRow {
     pub consumer: Bytes,
     pub delivered_ms: u64,
     pub deliveries: u64,
@@ -64,12 +64,12 @@ impl PendingRow {
 }
 
 #[derive(PartialEq, Debug, Serialize, Deserialize)]
-pub(super) struct ConsumerRow {
+pub(crate) struct ConsumerRow {
     pub seen_ms: u64,
     pub active_ms: Option<u64>,
 }
 
-pub(super) fn decode<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
+pub(crate) fn decode<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
     codec::decode_v7(value, MESSAGE_BYTES_MAX).ok()
 }
 

@@ -3,6 +3,7 @@
 //! `select` states the queries of an operation, `walk` runs them, and `effects` computes the reply and the mutations.
 
 pub(crate) mod effects;
+pub(crate) mod inspect;
 mod select;
 pub(crate) mod walk;
 
