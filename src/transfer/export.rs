@@ -388,8 +388,6 @@ async fn list_page(client: &Client, key: &Bytes, cursor: Cursor) -> Result<Page,
 }
 
 async fn stream_page(client: &Client, key: &Bytes, mut stream: StreamReader) -> Result<Page, ClientError> {
-    // In a key with several types, a read that finds no group or entry must not fail.
-    let client = client.mixing_kinds(true);
     while let Some(op) = stream.request() {
         let reply = client.request(key, op).await?.value;
         let unexpected = |_| ClientError::UnexpectedReply { wanted: "a part of a stream", got: format!("{reply:?}") };

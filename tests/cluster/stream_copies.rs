@@ -103,9 +103,10 @@ fn an_import_replaces_a_stream_and_never_repeats_an_entry() {
         resp.run_all(&["EXPIREAT s 4000000000", "XADD mixed 1-0 f v", "XGROUP CREATE empty g $ MKSTREAM"]).await;
         let client = cluster.client().await.within(WAIT_MAX).mixing_kinds(true);
         client.hash_set("mixed", (0..400).map(|at| (at.to_string(), "v"))).await.unwrap();
+        client.add_to_set("empty", ["member"]).await.unwrap();
         cluster.operate("export --out all.ndjson --quiet").await.expect(0);
-        for _ in 0..2 {
-            resp.run_all(&["PERSIST s", "XADD s * later 1", "XADD mixed * later 1", "DEL empty"]).await;
+        for change in ["XADD mixed * later 1", "DEL mixed"] {
+            resp.run_all(&["PERSIST s", "XADD s * later 1", change, "DEL empty"]).await;
             cluster.operate("import all.ndjson").await.expect(0);
             check(&mut resp, "s").await;
             let replies = resp.pipeline(["EXPIRETIME s", "XLEN mixed", "XGROUP DESTROY empty g"]).await;

@@ -10,7 +10,7 @@ use crate::data::decimal::Decimal;
 use crate::data::id::{Namespace, OpId};
 use crate::data::list::ListOp;
 use crate::data::op::{DeadlineCondition, Key, Op, Outcome, Reply, RequestError};
-use crate::data::stream::StreamOp;
+use crate::data::stream::{Head, StreamOp};
 use crate::data::types::Type;
 use crate::net::entropy;
 use crate::node::stream_copy::{Piece, StreamReader, rest_of_removal};
@@ -121,6 +121,9 @@ impl Writer {
             return self.ask(key, Op::Delete).await.map(drop);
         }
         let step = |op| Step { op, once: false, mixes };
+        // The reads would fail if the key held only other types.
+        let create = step(StreamOp::ImportHead(Head::default()).into_op());
+        self.send(key, &create, (self.client.next_op_id(), true), false).await?;
         let (mut reader, mut removals) = (StreamReader::default(), Vec::new());
         while let Some(op) = reader.request() {
             let reply = self.send(key, &step(op), (self.client.next_op_id(), true), false).await?;

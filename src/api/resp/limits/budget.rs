@@ -122,6 +122,8 @@ impl Budget {
             Reply::Pairs(pairs) | Reply::PairPage { pairs, .. } => {
                 (pairs.len(), pairs.iter().map(|(name, value)| name.len() + value.len()).sum())
             }
+            // This variant also carries the pending entries that the copy of a stream collects.
+            Reply::Siblings { values, .. } => (values.len(), values.iter().map(Bytes::len).sum()),
             _ => (0, 0),
         };
         self.take(entries, bytes);

@@ -158,7 +158,11 @@ impl Task {
     pub fn take_last_entry(&mut self, page: &Page, stored: Option<Group>, last: &Listed) -> Next {
         let head = head_of(last, page.object, page.wall_ms);
         let (start, entries_read) = match self.op.action {
-            Action::Groups => return self.census.begin(head, last),
+            Action::Groups => {
+                // In a key with several types, the type check must find a row of the stream.
+                last.names.iter().take(1).for_each(|name| self.observe(page, &Section::ENTRIES.path(name)));
+                return self.census.begin(head, last);
+            }
             Action::Create { .. } if stored.is_some() => return Next::Done(GroupReply::Count(0)),
             Action::Create { start, entries_read, makes_stream } if makes_stream || head.is_some() => {
                 (start, entries_read)

@@ -40,7 +40,9 @@ pub(super) fn select<'a>(op: &StreamOp, lists: &'a [Listed]) -> OrQuery<Selected
         StreamOp::Range(span) | StreamOp::Page(span) => results.of(|| {
             let (after, until) = span.bounds();
             let values = if matches!(op, StreamOp::Page(_)) { Values::Page } else { Values::All };
-            Query { after, until, values, ..Query::first(Section::ENTRIES, span.from, span.count) }
+            // The head lets the copy of an empty stream pass the type check in a key with several types.
+            let names = Vec::from_iter(matches!(op, StreamOp::Page(_)).then(|| Section::HEAD.field(&[])));
+            Query { after, until, values, names, ..Query::first(Section::ENTRIES, span.from, span.count) }
         })?,
         StreamOp::Add { trim: Some(trim), .. } | StreamOp::Trim(trim) => {
             let added = u64::from(matches!(op, StreamOp::Add { .. }));
