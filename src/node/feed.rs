@@ -14,6 +14,7 @@ use crate::data::failure::{Failure, Feature, Invalid};
 use crate::data::id::{Namespace, Partition, hash64};
 use crate::data::op::{RequestError, ScanPage};
 use crate::ring::record::PROVENANCE_VERSION;
+use crate::ring::recovery::EPOCH_LEAP;
 use crate::ring::slot::slots_of;
 use crate::ring::view::View;
 use crate::wire::carriers::scan::feed_result;
@@ -74,7 +75,9 @@ impl Call {
             "0" | "$" => Cursor::default(),
             text => Cursor::decode(text).ok_or(Failure::Invalid(Invalid::FeedCursor))?,
         };
-        let source = hash64(&codec::encode(&(view.origin(), query.namespace, &query.prefix)));
+        // After a restore or a recovery, new serial writes can have dots that the cursor already contains.
+        let source =
+            hash64(&codec::encode(&(view.origin(), view.epoch() / EPOCH_LEAP, query.namespace, &query.prefix)));
         let is_foreign = std::mem::replace(&mut cursor.source, source) != source;
         let start_of = |shard: u16| (u32::from(shard) * u32::from(partitions) / u32::from(shards)) as u16;
         let share = start_of(shard)..start_of(shard + 1);

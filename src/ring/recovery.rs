@@ -12,7 +12,7 @@ use crate::data::id::{NodeId, Partition};
 
 /// A recovery raises the epoch by this much. The lost members may have agreed on records that no survivor received, and
 /// the recovered record must replace those too.
-pub(super) const EPOCH_LEAP: u64 = 1_000_000;
+pub(crate) const EPOCH_LEAP: u64 = 1_000_000;
 
 /// An operator's request to continue without some members, even if they are the majority.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -19,7 +19,7 @@ const INTERVALS_MAX: usize = 1 << 16;
 
 #[derive(PartialEq, Debug, Default)]
 pub(crate) struct Cursor {
-    /// A hash of the cluster's origin, the database and the prefix.
+    /// A hash of the cluster's origin and recoveries, the database and the prefix.
     pub source: u64,
     /// The partition that the next call serves first.
     pub first: u16,

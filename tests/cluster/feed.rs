@@ -1,4 +1,4 @@
-//! The change feed through every interface, and through a layout change.
+//! The change feed through every interface, and through a flush, a layout change and a restore.
 
 #[path = "../../examples/mirror.rs"]
 mod mirror;
@@ -9,7 +9,8 @@ use serde_json::json;
 use tidewater::client::Feed;
 use tidewater::{Client, ErrorKind};
 
-use crate::common::{Cluster, WAIT_MAX, told, until, within};
+use crate::backup::{self, DIRECTORY, LONGEST};
+use crate::common::{Cluster, WAIT_MAX, run_test, told, until, until_some, within};
 use crate::http_api::client::Http;
 
 async fn start() -> (Cluster, Client) {
@@ -77,4 +78,38 @@ async fn a_cursor_outlives_a_join_and_a_crash() {
     expect_keys(&mut client.changes(cursor.clone()), 50).await;
     cluster.kill(1).await;
     expect_keys(&mut client.changes(cursor), 50).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn plain_and_serial_keys_are_listed_when_written_and_when_flushed() {
+    let (cluster, client) = start().await;
+    let (mut resp, mut feed) = (cluster.resp(1).await, client.changes("$"));
+    feed.next_page().await.unwrap();
+    for flush in ["FLUSHDB", "FLUSHALL ASYNC"] {
+        resp.run_all(&["SET plain v", "TW.WITH SERIAL yes -- SET serial v"]).await;
+        expect_keys(&mut feed, 2).await;
+        resp.run_all(&[flush]).await;
+        expect_keys(&mut feed, 2).await;
+    }
+}
+
+#[test]
+fn a_restore_resets_every_range_and_keeps_the_notification_setting() {
+    run_test(LONGEST, async {
+        let mut cluster = backup::start(3, DIRECTORY).await;
+        let (mut resp, client) = (cluster.resp(1).await, cluster.client().await.within(WAIT_MAX));
+        resp.run_all(&["TW.CONSISTENCY TIMEOUT 20000", "CONFIG SET notify-keyspace-events Ex", "SET kept v"]).await;
+        backup::create(&cluster).await;
+        resp.run_all(&["SET lost v"]).await;
+        let cursor = client.changes("$").next_page().await.unwrap().cursor;
+        backup::destroy(&mut cluster).await;
+        let client = backup::restore(&mut cluster).await;
+        let page = until_some("one page covers all partitions", WAIT_MAX, async || {
+            client.changes(cursor.clone()).next_page().await.ok().filter(|page| page.caught_up)
+        })
+        .await;
+        assert!(page.resets.into_iter().flatten().eq(0..16_384));
+        assert_eq!(page.keys, ["kept"]);
+        assert_eq!(cluster.resp(2).await.flat("CONFIG GET notify-keyspace-events").await[1], "xE");
+    });
 }

@@ -227,3 +227,16 @@ fn shards_divide_the_keys_and_a_cursor_belongs_to_its_filter() {
     cluster.set_version(8);
     assert_eq!(Consumer::new("0").page(cluster).unwrap_err().kind(), ErrorKind::NotFinalized);
 }
+
+#[test]
+fn a_recovery_resets_a_cursor_and_another_epoch_does_not() {
+    let cluster = &mut Cluster::new();
+    let mut consumer = Consumer::from_now(cluster);
+    for (epoch, resets) in [(2, 0), (2 + crate::ring::recovery::EPOCH_LEAP, 1)] {
+        let record = Record { version: LATEST_VERSION, epoch, ..Record::first((*cluster.view.layout).clone()) };
+        cluster.view = View::of_record(&record).all_up();
+        cluster.isolate(None);
+        consumer.catch_up(cluster);
+        assert_eq!(consumer.resets, resets);
+    }
+}
