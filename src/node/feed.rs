@@ -56,6 +56,8 @@ pub(crate) struct Call {
     rounds: u32,
     keys: BTreeSet<Bytes>,
     key_bytes: usize,
+    /// True once a page did not fit in the reply. The next call starts with its partition.
+    has_overflowed: bool,
     resets: BTreeSet<Partition>,
     has_answer: bool,
     error: Option<RequestError>,
@@ -93,6 +95,7 @@ impl Call {
             rounds: 0,
             keys: BTreeSet::new(),
             key_bytes: 0,
+            has_overflowed: false,
             resets: BTreeSet::new(),
             has_answer: false,
             error: None,
@@ -107,12 +110,14 @@ impl Call {
     /// Returns the next round, or `None` if the reply is complete. A reply that is half full is not worth a further round.
     pub fn next_round(&mut self) -> Option<Arc<Round>> {
         let is_full = 2 * self.keys.len() >= self.query.count as usize || self.key_bytes >= KEY_BYTES_MAX;
-        if is_full || self.waiting.is_empty() || self.rounds == ROUNDS_MAX {
+        if is_full || self.has_overflowed || self.waiting.is_empty() || self.rounds == ROUNDS_MAX {
             return None;
         }
         // Logs come first, because they are trimmed. A listing that has begun precedes a further reset.
         self.waiting.make_contiguous().sort_by_key(|task| (task.backlog == 0, task.reset.is_some()));
-        let mut left = ROUND_ENTRIES_MAX.min(self.query.count - self.keys.len() as u32);
+        // Most entries so far have repeated a key or failed the filter, so each further round reads twice as many.
+        let doublings = self.rounds.saturating_sub(1).min(12);
+        let mut left = ROUND_ENTRIES_MAX.min((self.query.count - self.keys.len() as u32) << doublings);
         let (listed, mut questions) = (LISTED_MIN.max(left / self.waiting.len() as u32), BTreeMap::new());
         while left > 0
             && let Some(task) = self.waiting.pop_front()
@@ -151,21 +156,27 @@ impl Call {
         }
     }
 
-    fn advance(&mut self, task: Task, answer: Answer) {
+    fn advance(&mut self, task: Task, mut answer: Answer) {
         let partition = task.partition;
         self.has_answer = true;
+        if let Answer::Page { keys, .. } = &mut answer {
+            keys.retain(|key| key.starts_with(&self.query.prefix) && !self.keys.contains(key));
+            // The first round that lists keys stays within the count, so every call makes progress.
+            self.has_overflowed |= self.key_bytes >= KEY_BYTES_MAX
+                || self.rounds > 2 && self.keys.len() + keys.len() > self.query.count as usize;
+        }
         match answer {
             Answer::Reset(seen) if self.query.cursor == "$" => {
                 self.cursor.positions.insert(partition, Position { seen, unlisted: None });
             }
             Answer::Reset(seen) => self.waiting.push_back(Task { partition, backlog: 0, reset: Some(seen) }),
-            Answer::Page { position, keys, backlog } if self.key_bytes < KEY_BYTES_MAX => {
+            Answer::Page { position, keys, backlog } if !self.has_overflowed => {
                 if let Some(position) = position {
                     self.resets.extend(task.reset.map(|_| partition));
                     self.cursor.positions.insert(partition, position);
                     self.cursor.first = partition.0 + 1;
                 }
-                for key in keys.into_iter().filter(|key| key.starts_with(&self.query.prefix)) {
+                for key in keys {
                     self.key_bytes += key.len();
                     self.keys.insert(key);
                 }

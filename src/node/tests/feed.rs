@@ -240,3 +240,22 @@ fn a_recovery_resets_a_cursor_and_another_epoch_does_not() {
         assert_eq!(consumer.resets, resets);
     }
 }
+
+#[test]
+fn a_short_page_passes_many_writes_outside_its_filter() {
+    let (cluster, mut consumer) = (&mut Cluster::new(), Consumer::new("$"));
+    consumer.query.prefix = "k".into();
+    consumer.page(cluster).unwrap();
+    for _ in 0..400 {
+        cluster.run(0, "other", put("v"));
+    }
+    cluster.wait(4);
+    assert!(consumer.page(cluster).unwrap().caught_up);
+    // A long round now finds more keys than the reply can take.
+    for _ in 0..30 {
+        cluster.run(0, "other", put("v"));
+    }
+    let expected = fill(cluster, 20, "v");
+    consumer.catch_up(cluster);
+    assert_eq!((consumer.mirror, consumer.resets), (expected, 0));
+}
