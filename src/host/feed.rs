@@ -14,6 +14,13 @@ use crate::wire::feed::{BLOCK_MS_MAX, Changes, POLL_MS, Query};
 
 /// The name of the feed in access rules.
 pub(crate) const COMMAND: &str = "tw.changes";
+/// The longest time for which a waiting call withholds a cursor that has moved. It is well below the shortest `feed.retain`.
+const WITHHELD_US_MAX: u64 = 4_000_000;
+
+/// Returns the new end of a wait. If the call fails, the log must still reach back to the cursor that the consumer has.
+fn wait_end_us(until_us: u64, now_us: u64, has_moved: bool) -> u64 {
+    if has_moved { until_us.min(now_us + WITHHELD_US_MAX) } else { until_us }
+}
 
 /// Returns the next changes to the keys that `caller` may read. The wait for a change ends early once the client `has_left`.
 pub(crate) async fn changes(
@@ -25,17 +32,19 @@ pub(crate) async fn changes(
     let caller = caller.map(|caller| caller.running(COMMAND));
     let authorize = || caller.iter().try_for_each(|it| it.authorize(Action::Scan, COMMAND)).map_err(Failure::Denied);
     authorize()?;
-    let until_us = clock::mono_us() + query.block_ms.min(BLOCK_MS_MAX) * 1_000;
+    let mut until_us = clock::mono_us() + query.block_ms.min(BLOCK_MS_MAX) * 1_000;
     loop {
         let mut changes = read(node, &query).await?;
         changes.keys.retain(|key| caller.as_ref().is_none_or(|caller| caller.allows(Action::Read(key))));
         // The cursor must not pass keys that were hidden only because the user has lost the right to the feed.
         authorize()?;
+        let has_moved = changes.cursor != query.cursor;
+        until_us = wait_end_us(until_us, clock::mono_us(), has_moved);
         let left_us = until_us.saturating_sub(clock::mono_us());
         if !changes.is_empty() || left_us == 0 || has_left() {
             return Ok(changes);
         }
-        if changes.caught_up || changes.cursor == query.cursor {
+        if changes.caught_up || !has_moved {
             runtime::sleep(Duration::from_micros(left_us.min(POLL_MS * 1_000))).await;
         }
         query.cursor = changes.cursor;
@@ -62,5 +71,16 @@ async fn read(node: &dyn Member, query: &Query) -> Result<Changes, RequestError>
             result => return result,
         }
         runtime::sleep(Duration::from_micros((query.timeout_us / 4).min(POLL_MS * 1_000))).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_ends_soon_after_the_first_move_of_its_cursor() {
+        let poll = |until_us, second: u64| wait_end_us(until_us, second * 1_000_000, second >= 10);
+        assert_eq!([10, 14].map(|seconds| (0..seconds).fold(30_000_000, poll)), [30_000_000, 14_000_000]);
     }
 }
