@@ -183,6 +183,8 @@ pub(crate) enum StreamOp {
     ImportHead(Head),
     /// Removes the head, so that a stream without entries and groups ceases to exist. Returns `Reply::Bool(true)`.
     RemoveHead,
+    /// Returns whether the key holds a stream, as [`Reply::Bool`]. It reveals no more than `TYPE`.
+    Exists,
 }
 
 impl StreamOp {
@@ -191,7 +193,7 @@ impl StreamOp {
         match self {
             Self::Add { .. } | Self::SetId { .. } | Self::Import { .. } | Self::ImportHead(_) => Access::Write,
             Self::Delete { .. } | Self::Trim(_) | Self::RemoveHead => Access::Remove,
-            Self::Length | Self::Range(_) | Self::Page(_) | Self::Head | Self::Info => Access::Read,
+            Self::Length | Self::Range(_) | Self::Page(_) | Self::Head | Self::Info | Self::Exists => Access::Read,
         }
     }
 }

@@ -24,11 +24,12 @@ use super::record::{ListPart, Record};
 use crate::admin::lock::FolderLock;
 use crate::admin::progress::Progress;
 use crate::admin::{CliError, format};
-use crate::client::{Client, ClientError};
+use crate::client::{Client, ClientError, ErrorKind};
 use crate::data::id::Namespace;
 use crate::data::list::End;
-use crate::data::op::{Key, Kind, RequestError};
+use crate::data::op::{Key, Kind, Reply, RequestError};
 use crate::data::sorted::Selection;
+use crate::data::stream::StreamOp;
 use crate::data::types::Type;
 use crate::node::stream_copy::{Piece, StreamReader};
 use crate::wire::message::{GLANCE, PAGE_PLACES};
@@ -295,7 +296,11 @@ async fn holds(client: &Client, key: &Bytes, kind: Type) -> Result<bool, ClientE
     match kind {
         Type::Hash => has_hash_fields(client, key).await,
         Type::List => client.list_length(key).await.map(|length| length.value > 0),
-        Type::Stream => stream_page(client, key, StreamReader::default()).await.map(|(head, _)| head.is_some()),
+        Type::Stream => match client.request(key, StreamOp::Exists.into_op()).await {
+            // The user has just run `TYPE`, so only a release without streams denies this, as an unknown operation.
+            Err(error) if error.kind() == ErrorKind::Denied => Ok(false),
+            exists => exists.map(|exists| exists.value == Reply::Bool(true)),
+        },
         Type::SortedSet => client.sorted_range(key, Selection::lowest(1)).await.map(|one| !one.value.is_empty()),
         _ => client.hyperloglog(key).await.map(|sketch| sketch.value.is_some()),
     }

@@ -586,3 +586,20 @@ fn the_command_line_manages_users_with_an_admin_certificate() {
         assert!(cluster.operate("user set ada off").await.expect(3).err.contains("only 1 of 3 members"));
     });
 }
+
+#[test]
+fn an_export_needs_stream_commands_only_for_streams() {
+    run_test(LONGEST, async {
+        let cluster = start(1).await;
+        set_user(&cluster, "app on +@read -xinfo -xrange -xlen ~*").await;
+        cluster.issue("app", "client").await;
+        let (client, mut root) = (cluster.client().await.mixing_kinds(true), login(&cluster, 1, "default root").await);
+        let fields = || (0..400).map(|at| (at.to_string(), "v"));
+        client.hash_set("large", fields()).await.unwrap();
+        assert!(cluster.operate("export --tls-dir app").await.expect(0).out.contains("large"));
+
+        assert_eq!(root.line("XADD mixed 1-0 f v").await, "1-0");
+        client.hash_set("mixed", fields()).await.unwrap();
+        cluster.operate("export --tls-dir app").await.expect(1);
+    });
+}

@@ -47,6 +47,7 @@ pub(crate) fn command(operation: Operation<'_>) -> Option<&'static str> {
             HashOp::Page { remove: true, .. } => return None,
         },
         Operation::List(op) => return list_command(op),
+        Operation::Stream(StreamOp::Exists) => "type",
         Operation::Stream(StreamOp::Length) => "xlen",
         Operation::Stream(StreamOp::Range(_) | StreamOp::Page(_) | StreamOp::Head) => "xrange",
         Operation::Stream(StreamOp::Info) => "xinfo|stream",

@@ -316,6 +316,7 @@ fn streams() -> String {
         StreamOp::Import { entries: vec![entry.clone()] },
         StreamOp::ImportHead(head),
         StreamOp::RemoveHead,
+        StreamOp::Exists,
     ];
     let part = Part { section: Section::ENTRIES, until: Some("u".into()), names: vec!["n".into()] };
     let stretch =

@@ -38,6 +38,7 @@ impl Steps for StreamOp {
         match self {
             Self::Range(_) => Reply::Pairs(pairs()),
             Self::Page(_) => Reply::PairPage { pairs: pairs(), next: main.has_more.then_some(0) },
+            Self::Exists => Reply::Bool(groups > 0 || head_of(main, object, wall_ms).is_some()),
             Self::Head => stream_reply(&head_of(main, object, wall_ms)),
             Self::Info => {
                 let [first, last] = [oldest, &main.names[..]].map(|names| first_entry(names, object, wall_ms));
@@ -120,7 +121,7 @@ impl Steps for StreamOp {
                 put_head(out, facts, Head { entries_added, ..head.joined(*new) });
             }
             Self::RemoveHead => out.remove(vec![Section::HEAD.path(&[])], object),
-            Self::Length | Self::Range(_) | Self::Page(_) | Self::Head | Self::Info => {}
+            Self::Length | Self::Range(_) | Self::Page(_) | Self::Head | Self::Info | Self::Exists => {}
         }
         Ok(Reply::Bool(true))
     }

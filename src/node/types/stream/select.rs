@@ -59,9 +59,11 @@ pub(super) fn select<'a>(op: &StreamOp, lists: &'a [Listed]) -> OrQuery<Selected
         }
         StreamOp::Delete { ids } => results.of(|| with_entries(ids.iter().copied()))?,
         StreamOp::Import { entries } => results.of(|| with_entries(entries.iter().map(|entry| entry.id)))?,
-        StreamOp::Info => {
-            groups = results.of(|| Query::first(Section::GROUPS, End::Left, 0))?.length;
-            oldest = &results.of(|| Query::first(Section::ENTRIES, End::Left, 1))?.names;
+        StreamOp::Info | StreamOp::Exists => {
+            groups = results.of(|| Query::first(Section::GROUPS, End::Left, 1))?.length;
+            if *op == StreamOp::Info {
+                oldest = &results.of(|| Query::first(Section::ENTRIES, End::Left, 1))?.names;
+            }
             results.of(Query::last_entry)?
         }
         _ => results.of(Query::last_entry)?,
