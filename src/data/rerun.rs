@@ -42,8 +42,8 @@ impl Operation<'_> {
             Self::Group(op) if matches!(op.action, GroupAction::Read { .. }) => Rerun::Irreversible,
             // A marker would hide a group's row, or a pending entry that a later cursor has passed.
             Self::Group(_) => Rerun::Merges,
-            Self::Stream(op) if op.access() == Access::Write => Rerun::Supersedes,
-            // Any number of trims leaves the entries that one of them must keep.
+            // A removal writes a head too, which must not bring the stream back after a later `DEL`.
+            Self::Stream(op) if op.access() != Access::Read => Rerun::Supersedes,
             Self::Stream(_) => Rerun::Merges,
             Self::Key(_) | Self::Flush(_) | Self::String(_) | Self::Counter(_) | Self::HyperLogLog(_) => Rerun::Merges,
             Self::Set(_) | Self::Hash(_) | Self::Siblings(_) | Self::Flag(_) | Self::Step(_) => Rerun::Merges,

@@ -7,13 +7,16 @@ use bytes::Bytes;
 use super::Cluster;
 use crate::data::consistency::Consistency;
 use crate::data::list::End;
-use crate::data::op::{DeadlineCondition, Op, Reply, RequestError};
+use crate::data::op::{DeadlineCondition, Op, Reply, Request, RequestError};
+use crate::data::section::Section;
 use crate::data::stream::{self, Entry, Head, Info, Keep, NewId, Span, StreamError, StreamId, StreamOp, Trim};
 use crate::data::terms::Terms;
+use crate::node::event::{Event, Received};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
 use crate::storage::Space;
 use crate::wire::carriers::reply::of_stream_reply;
+use crate::wire::message::{Body, PeerMessage};
 
 fn id(ms: u64) -> StreamId {
     StreamId { ms, seq: 0 }
@@ -247,4 +250,45 @@ fn pages_of_large_entries_cover_the_stream() {
         rest = span.rest(&reply);
     }
     assert_eq!(pages, [ids(1..=2), ids(3..=4), ids(5..=5)]);
+}
+
+#[test]
+fn a_retry_builds_on_the_repaired_rows_of_the_attempt_that_it_supersedes() {
+    let last_id = StreamId { ms: 9, seq: 1 };
+    for (most, path, kept) in [
+        (2, Section::ENTRIES.path(&last_id.to_bytes()), vec![id(9), last_id]),
+        (0, Section::HEAD.path(&[]), Vec::new()),
+    ] {
+        let (cluster, cap) = (&mut Cluster { remember: true, ..Cluster::new() }, trim(Keep::MaxLen(most), false));
+        run(cluster, 0, import(1..=9));
+        run(cluster, 0, StreamOp::Trim(cap));
+        cluster.isolate(Some(0));
+        let first = cluster.request("k", add(NewId::InMs(9), Some(cap)).into_op(), Consistency::ONE);
+        cluster.call(0, first.clone(), Terms::default()).0.result.unwrap();
+        let key = first.key.clone();
+        let rows = cluster.with_replica(0, |replica, overlay| replica.rows_at(overlay, &key, [&path]).unwrap());
+        let body = Body::Repair { ticket: None, key, rows, entries: Vec::new(), note: None, sync: false };
+        let message = PeerMessage { partition: cluster.view.partition_of(b"k"), body }.into();
+        let (from, epoch) = (cluster.nodes[2].0, cluster.nodes[2].1.epoch());
+        cluster.deliver(1, Event::Peer(Received { from, epoch, arrived_us: 0, message }));
+        let retry = Request { fresh: false, consistency: Consistency::default(), ..first };
+        assert_eq!(id_in(cluster.call(1, retry, Terms::default()).0.result.unwrap()), last_id);
+        cluster.heal();
+        assert_eq!(all(cluster, 0), kept);
+        let head = of_stream_reply::<Option<Head>>(&run(cluster, 0, StreamOp::Head)).flatten();
+        assert_eq!(head, Some(Head { last_id, entries_added: 10, ..Head::default() }));
+    }
+}
+
+#[test]
+fn a_removal_that_has_run_twice_does_not_outlast_a_deletion() {
+    for removal in [StreamOp::Delete { ids: ids(1..=1) }, StreamOp::Trim(trim(Keep::MaxLen(0), false))] {
+        let cluster = &mut Cluster::of(&["z"; 4], 1);
+        run(cluster, 3, import(1..=2));
+        cluster.run_twice(removal.into_op()).result.unwrap();
+        cluster.isolate(Some(0));
+        assert_eq!(cluster.run(1, "k", Op::Delete), Reply::Bool(true));
+        cluster.heal();
+        cluster.each_owner_answers(&Op::Exists, &Reply::Bool(false));
+    }
 }

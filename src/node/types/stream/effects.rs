@@ -11,7 +11,8 @@ use crate::data::failure::{Failure, Invalid};
 use crate::data::id::Incarnation;
 use crate::data::object::Object;
 use crate::data::op::{Reply, RequestError};
-use crate::data::row::Put;
+use crate::data::provenance::OperationTag;
+use crate::data::row::{Put, Row};
 use crate::data::section::Section;
 use crate::data::stream::{self, Entry, Head, Info, Keep, StreamError, StreamId, StreamOp, Trim};
 use crate::node::injected_bugs::InjectedBug;
@@ -52,7 +53,16 @@ impl Steps for StreamOp {
     fn write(&self, lists: &[Listed], out: &mut Mutations, facts: &Facts) -> Result<Reply, RequestError> {
         let Selected { main, oldest, .. } = select(self, lists).expect("all queries have run");
         let Facts { object, wall_ms, planted, .. } = *facts;
-        let stored = head_of(main, object, wall_ms);
+        let marked = facts.op_id.filter(|op_id| object.winner(OperationTag::of(*op_id)).is_some());
+        let former = marked.and_then(|op_id| superseded_head(self, OperationTag::of(op_id), main, object));
+        let stored = head_of(main, object, wall_ms).into_iter().chain(former).reduce(Head::joined);
+        // The length may include the entry that this attempt supersedes, unless the last entry predates the operation.
+        let may_count_own = marked.zip(main.names.first()).is_some_and(|(op_id, last)| {
+            stream::values(object, &Section::ENTRIES, last, wall_ms)
+                .all(|value| value.written().provenance.is_some_and(|it| it.written_ms > op_id.wall_ms()))
+        });
+        let is_capped = matches!(self, Self::Add { trim: Some(Trim { keep: Keep::MaxLen(2..), .. }), .. });
+        let oldest = &oldest[..oldest.len().saturating_sub(usize::from(is_capped && may_count_own))];
         let mut head = stored.unwrap_or_default();
         let exists = |id: &StreamId| Entry::all_at(object, *id, wall_ms).next().is_some();
         let reaches_end = oldest.last() >= main.names.first();
@@ -88,7 +98,9 @@ impl Steps for StreamOp {
             }
             Self::Trim(trim) => {
                 let gone = in_steps(trim, reaches_end);
-                return Ok(remove(out, facts, gone, stored.filter(|_| reaches_end && !gone.is_empty())));
+                // A marker supersedes any head that another attempt has written.
+                let needs_head = (reaches_end || marked.is_some()) && !gone.is_empty();
+                return Ok(remove(out, facts, gone, stored.filter(|_| needs_head)));
             }
             Self::Delete { ids } => {
                 let gone: BTreeSet<StreamId> = ids.iter().copied().filter(exists).collect_tree();
@@ -138,10 +150,28 @@ fn first_entry(names: &[Bytes], object: &Object, wall_ms: u64) -> Option<Entry> 
 
 /// Returns the head from the result of [`Query::last_entry`], or `None` if the stream has no head and no entry.
 pub(crate) fn head_of(last: &Listed, object: &Object, wall_ms: u64) -> Option<Head> {
-    // A retry does not see the entry of the attempt that it supersedes, and may take that entry's ID.
-    let before_own = || Some(Entry::new(StreamId::from_bytes(last.names.first()?)?.predecessor()?, 0, &[]));
-    let head = Head::of(object, first_entry(&last.names, object, wall_ms).or_else(before_own).as_ref(), wall_ms)?;
+    let head = Head::of(object, first_entry(&last.names, object, wall_ms).as_ref(), wall_ms)?;
     Some(Head { entries_added: head.entries_added.max(length_of(last)), ..head })
+}
+
+/// Returns the head on which a retry must build if its marker hides the stream's head or last entry. Read repair can bring
+/// those rows of an earlier attempt without its operation ID.
+fn superseded_head(op: &StreamOp, tag: OperationTag, last: &Listed, object: &Object) -> Option<Head> {
+    let own = |section: &Section, name: &[u8]| -> Option<Bytes> {
+        let Row::Field(values) = object.rows.get(&section.path(name))? else { return None };
+        let mut hidden = values.iter().filter(|value| object.is_superseded(value.written()));
+        hidden.find(|value| value.written().provenance.is_some_and(|it| it.operation == Some(tag)))?.payload.clone()
+    };
+    let of_entry = last.names.first().and_then(|name| {
+        let entry = Entry { id: StreamId::from_bytes(name)?, value: own(&Section::ENTRIES, name)? };
+        Some(Head { last_id: entry.id, entries_added: entry.ordinal(), ..Head::default() })
+    });
+    let head = own(&Section::HEAD, &[]).and_then(|value| Head::decode(&value)).or(of_entry)?;
+    if !matches!(op, StreamOp::Add { .. }) {
+        return Some(head);
+    }
+    // The new entry may take the ID and the ordinal number of the superseded one.
+    Some(Head { last_id: head.last_id.predecessor()?, entries_added: head.entries_added.saturating_sub(1), ..head })
 }
 
 fn put(out: &mut Mutations, facts: &Facts, section: &Section, rows: impl IntoIterator<Item = (Bytes, Bytes)>) {
