@@ -106,3 +106,26 @@ pub(super) fn implied_by(prefix: &[u8], object: &Object) -> Vec<(Vec<u8>, Vec<u8
     entries.extend((!firsts.is_empty()).then(|| (section_start(prefix, WRITERS), codec::encode(&firsts).to_vec())));
     entries
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::list_index::index_prefix;
+    use super::{Dot, Section, WRITERS, dot_key, section_start};
+    use crate::data::id::Incarnation;
+
+    #[test]
+    fn the_sections_and_index_keys_of_a_stream_are_part_of_the_store_format() {
+        for (section, prefix) in [
+            (Section::ENTRIES, "k\x06te"),
+            (Section::HEAD, "k\x06th"),
+            (Section::GROUPS, "k\x06tg"),
+            (Section::pending(b"g"), "k\x06tp\0\0\0\x01g"),
+            (Section::consumers(b"g"), "k\x06tc\0\0\0\x01g"),
+        ] {
+            assert_eq!(&index_prefix(b"k", &section)[..], prefix.as_bytes());
+        }
+        assert_eq!(section_start(b"k", WRITERS), b"zk\x07");
+        let dot = Dot { incarnation: Incarnation(1), counter: 2 };
+        assert_eq!(&dot_key(b"k", dot)[..], b"zk\x08\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02");
+    }
+}
