@@ -147,6 +147,19 @@ fn the_cursors_of_two_sides_unite_with_and_without_repair() {
 }
 
 #[test]
+fn a_second_creation_skips_no_entry_that_the_first_must_deliver() {
+    let cluster = &mut Cluster::new();
+    cluster.isolate(Some(1));
+    assert_eq!(run(cluster, 0, CREATE), Answer::Count(1));
+    add(cluster, 1, 1);
+    assert_eq!(run(cluster, 1, CREATE), Answer::Count(1));
+    cluster.isolate(None);
+    cluster.wait(3);
+    assert_eq!(drain(cluster, 0), [1]);
+    assert!(drain(cluster, 0).is_empty());
+}
+
+#[test]
 fn a_claim_keeps_a_pending_entry_that_its_owner_merely_lacks() {
     let cluster = &mut with_group(Cluster::new());
     add_past_node_1(cluster, 1);

@@ -279,13 +279,16 @@ impl<'a> Stream<'a> {
             }
         }
         let (Some(object), pending) = (last, Section::pending(GROUP)) else { return Ok(()) };
+        // The earliest creation counts, unless its cursor may have been lost with its disks.
+        let may_be_lost = rows.iter().any(|row| world.ghost.is_dot_lost(row.dot));
+        let start_us = if may_be_lost { starts.iter().max() } else { starts.iter().min() };
         for entry in live_entries(object, world.true_ms()) {
             let (entry, name) = (self.find(&entry)?, entry.id.to_bytes());
             // The group may also have passed the entry because of a removal or a marker that was then lost.
             let deliveries = ledger.writes_to(self.key, &pending.path(&name));
             let mut changes =
                 deliveries.chain(entry.removals.iter().copied()).chain(ledger.changes_of(entry.add.op_id()));
-            if starts.iter().all(|at_us| *at_us < entry.change.at_us)
+            if start_us.is_none_or(|at_us| *at_us < entry.change.at_us)
                 && !received.contains(&entry.add.op_id())
                 && stream::values(object, &pending, &name, world.true_ms()).next().is_none()
                 && !world.exempts(

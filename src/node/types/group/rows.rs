@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
-use crate::data::id::Dot;
+use crate::data::clock::Stamp;
+use crate::data::id::{Dot, mix64};
 use crate::data::object::Object;
 use crate::data::op::Reply;
 use crate::data::path::Path;
@@ -20,7 +22,7 @@ use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
 
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Group {
-    /// The timestamp of the `XGROUP CREATE` or `SETID` from which the cursor descends; 0 until that write has one.
+    /// Identifies the `XGROUP CREATE` or `SETID` from which the cursor descends; 0 until that write has a timestamp.
     pub placed: u64,
     pub cursor: Cursor,
     pub last_delivered: StreamId,
@@ -32,19 +34,42 @@ pub(crate) struct Group {
 impl Group {
     /// Merges the concurrent values of a group's row.
     pub fn of<'a>(values: impl Iterator<Item = &'a Register>) -> Option<Self> {
-        values.filter_map(|value| decode(value.payload.as_deref()?)).reduce(Self::joined)
+        Self::merged(values.filter_map(|value| decode(value.payload.as_deref()?)))
     }
 
-    fn joined(self, other: Self) -> Self {
-        let (mut later, earlier) = if self.placed < other.placed { (other, self) } else { (self, other) };
-        // A group that was rewound or created again must not inherit the old cursor.
-        if later.placed == earlier.placed {
-            later.cursor.dots.join(&earlier.cursor.dots);
-            later.cursor.start = later.cursor.start.min(earlier.cursor.start);
-            later.last_delivered = later.last_delivered.max(earlier.last_delivered);
-            later.entries_read = later.entries_read.max(earlier.entries_read);
+    fn merged(values: impl Iterator<Item = Self>) -> Option<Self> {
+        let mut placements = SmallVec::<[Self; 1]>::new();
+        for value in values {
+            match placements.iter().position(|it| it.placed == value.placed) {
+                Some(at) => placements[at].unite(&value),
+                None => placements.push(value),
+            }
         }
-        Self { highest: later.highest.max(earlier.highest), ..later }
+        placements.into_iter().reduce(Self::intersected)
+    }
+
+    /// Adds the deliveries of another value of the same placement.
+    fn unite(&mut self, other: &Self) {
+        self.cursor.dots.join(&other.cursor.dots);
+        self.cursor.start = self.cursor.start.min(other.cursor.start);
+        self.last_delivered = self.last_delivered.max(other.last_delivered);
+        self.entries_read = self.entries_read.max(other.entries_read);
+        self.highest = self.highest.max(other.highest);
+    }
+
+    /// Returns a new placement, to which an entry is new if it is new to either of two concurrent ones.
+    fn intersected(self, other: Self) -> Self {
+        let (dots, start) =
+            (self.cursor.dots.intersection(&other.cursor.dots), self.cursor.start.min(other.cursor.start));
+        let (last_delivered, entries_read) =
+            (self.last_delivered, self.entries_read).min((other.last_delivered, other.entries_read));
+        let (placed, highest) = (self.placed.wrapping_add(other.placed), self.highest.max(other.highest));
+        Self { placed, cursor: Cursor { dots, start }, last_delivered, entries_read, highest }
+    }
+
+    /// Encodes the group as a new placement by the write with this timestamp.
+    fn placed_by(self, stamp: Stamp) -> Bytes {
+        codec::encode_v7(&Self { placed: mix64(stamp.hlc.0 ^ mix64(stamp.incarnation.0)), ..self })
     }
 }
 
@@ -87,7 +112,7 @@ impl Decided {
     pub fn plan(&self, out: &mut Mutations, facts: &Facts) -> Reply {
         let (stamp, mut generation) = (out.mint.stamp, None);
         let group = self.group.iter().map(|(path, group)| match group.placed {
-            0 => (path, codec::encode_v7(&Group { placed: stamp.hlc.0, ..group.clone() })),
+            0 => (path, group.clone().placed_by(stamp)),
             _ => (path, codec::encode_v7(group)),
         });
         for (path, payload) in self.changes.iter().filter_map(|(path, value)| Some((path, value.clone()?))).chain(group)
@@ -134,10 +159,12 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_cursors_unite_unless_one_was_placed_later() {
-        assert_eq!(group(1, &[1]).joined(group(1, &[3])), group(1, &[1, 3]));
-        assert_eq!(group(1, &[1]).joined(group(2, &[3])), group(2, &[3]));
-        assert_eq!(group(2, &[1]).joined(group(1, &[3])), group(2, &[1]));
+    fn cursors_unite_within_a_placement_and_intersect_between_placements() {
+        let mut values = [group(1, &[1, 2]), group(1, &[3]), group(4, &[2, 3, 4])];
+        for _ in 0..3 {
+            values.rotate_left(1);
+            assert_eq!(Group::merged(values.iter().cloned()), Some(group(5, &[2, 3])));
+        }
     }
 
     #[test]
