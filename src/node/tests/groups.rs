@@ -160,6 +160,22 @@ fn a_second_creation_skips_no_entry_that_the_first_must_deliver() {
 }
 
 #[test]
+fn an_id_of_two_entries_stays_pending_until_both_deliveries_are_acknowledged() {
+    let cluster = &mut with_group(Cluster::new());
+    cluster.isolate(Some(1));
+    (0..2).for_each(|node| add(cluster, node, 1));
+    cluster.isolate(None);
+    cluster.wait(3);
+    for _ in 0..2 {
+        assert_eq!(delivered(run(cluster, 0, read(1))), [1]);
+    }
+    for left in [1, 0] {
+        assert_eq!(run(cluster, 0, Action::Ack { ids: vec![id(1)] }), Answer::Count(1));
+        assert_eq!(pending(cluster, 0).len(), left);
+    }
+}
+
+#[test]
 fn a_claim_keeps_a_pending_entry_that_its_owner_merely_lacks() {
     let cluster = &mut with_group(Cluster::new());
     add_past_node_1(cluster, 1);

@@ -73,6 +73,7 @@ impl Task {
                 }
                 _ => {
                     self.observe(page, &path);
+                    self.spare_other_entries(page, report, id);
                     true
                 }
             };
@@ -101,6 +102,18 @@ impl Task {
                 Next::Done(GroupReply::Count(1))
             }
         })
+    }
+
+    /// Keeps the other entries with a delivered entry's ID pending. Two sides of a partition can accept one explicit ID.
+    fn spare_other_entries(&mut self, page: &Page, report: &Report, id: StreamId) {
+        let own = self.changes.get(&self.pending_path(id)).and_then(|row| decode::<PendingRow>(row.as_deref()?)?.entry);
+        let entries = page.object.rows.get(&Section::ENTRIES.path(&id.to_bytes()));
+        let may_exist = |dot: Dot| !report.seen.contains(dot) || entries.is_some_and(|row| row.holds(dot));
+        for value in stream::values(page.object, &Section::pending(&self.op.group), &id.to_bytes(), page.wall_ms) {
+            if PendingRow::entry_of(value).is_some_and(|dot| Some(dot) != own && may_exist(dot)) {
+                self.delivery.spared.push(value.dot);
+            }
+        }
     }
 
     /// Claims one entry if the options allow it. Returns false if the reply has no space for it.

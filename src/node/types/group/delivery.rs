@@ -34,6 +34,8 @@ pub(super) struct Delivery {
     /// The number of other entries that the owners have examined.
     examined: u64,
     listings: u8,
+    /// The pending values of other entries that share an ID with a delivered one.
+    pub spared: Vec<Dot>,
     /// The first unlisted entries of the last listing.
     ends: Vec<(Dot, StreamId)>,
 }

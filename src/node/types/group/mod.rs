@@ -15,9 +15,11 @@ use super::walk::{Walk, WalkLimits};
 use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_count, distinct};
 use crate::data::extended::Access;
 use crate::data::failure::{Failure, Invalid};
+use crate::data::mutation::Effect;
 use crate::data::object::Object;
 use crate::data::op::{Reply, RequestError};
 use crate::data::path::Path;
+use crate::data::row::Row;
 use crate::data::section::Section;
 use crate::data::stream::{StreamError, StreamId};
 use crate::data::stream_group::{GroupAction as Action, GroupOp, GroupReply, NAME_BYTES_MAX};
@@ -25,6 +27,7 @@ use crate::data::types::Type;
 use crate::node::io::ShardOptions;
 use crate::wire::carriers::reply::stream_reply;
 use crate::wire::message::Scope;
+use rows::PendingRow;
 use walk::GroupWalk;
 
 const ROWS: OwnRows = OwnRows::Of(Type::Stream);
@@ -84,9 +87,17 @@ impl DataType for GroupOp {
         if !is_live(&Section::GROUPS.path(&self.group)) {
             return Ok(stream_reply(&GroupReply::NoGroup));
         }
-        let paths = Vec::from_iter(distinct(ids).map(|id| section.path(&id.to_bytes())).filter(is_live));
-        let reply = GroupReply::Count(paths.len() as u64);
-        out.remove(paths, object);
+        let paths = distinct(ids).map(|id| section.path(&id.to_bytes())).filter(is_live);
+        let effects = Vec::from_iter(paths.filter_map(|path| {
+            let Row::Field(values) = object.rows.get(&path)? else { return None };
+            // Entries that share an ID and were delivered separately need one `XACK` each.
+            let live = values.iter().filter(|it| values.len() > 1 && object.shows(it.written(), None, wall_ms));
+            let oldest = live.min_by_key(|it| it.stamp).and_then(PendingRow::entry_of);
+            let acked = values.iter().filter(|it| oldest.is_none() || PendingRow::entry_of(it) == oldest);
+            Some(Effect { path, removes: acked.map(|it| it.dot).collect(), put: None })
+        }));
+        let reply = GroupReply::Count(effects.len() as u64);
+        out.chunked(effects);
         Ok(stream_reply(&reply))
     }
 

@@ -83,6 +83,11 @@ pub(crate) struct PendingRow {
 }
 
 impl PendingRow {
+    /// Returns the dot of the entry that one value of a pending row stands for.
+    pub fn entry_of(value: &Register) -> Option<Dot> {
+        decode::<Self>(value.payload.as_deref()?)?.entry
+    }
+
     pub fn is_idle(&self, min_idle_ms: u64, wall_ms: u64) -> bool {
         wall_ms.saturating_sub(self.delivered_ms) >= min_idle_ms
     }
@@ -105,6 +110,8 @@ pub(crate) struct Decided {
     /// The new value of each changed row, or `None` for a removal.
     pub changes: BTreeMap<Path, Option<Bytes>>,
     pub group: Option<(Path, Group)>,
+    /// The values of changed rows that the write must not supersede.
+    pub spared: Vec<Dot>,
 }
 
 impl Decided {
@@ -119,6 +126,9 @@ impl Decided {
         {
             let life = *generation.get_or_insert_with(|| generation_for_addition(out, facts, None));
             out.put(path.clone(), facts.object, Put::Field { stamp, life, payload });
+        }
+        for effect in out.list.iter_mut().flat_map(|mutation| &mut mutation.effects) {
+            effect.removes.retain(|dot| !self.spared.contains(dot));
         }
         let removed = self.changes.iter().filter(|(_, value)| value.is_none());
         out.remove(removed.map(|(path, _)| path.clone()).collect(), facts.object);

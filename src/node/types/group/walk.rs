@@ -115,7 +115,7 @@ impl GroupWalk {
     /// Advances the walk with the merged `rows` of a read phase. `evaluated` has their expiries as they apply.
     pub fn absorb(&mut self, rows: &Object, evaluated: &Object, wall_ms: u64) -> Result<Progress, RequestError> {
         let next = self.advance(rows, &Page { object: evaluated, wall_ms })?;
-        let Task { op, read, changes, group, .. } = &mut self.task;
+        let Task { op, read, changes, group, delivery, .. } = &mut self.task;
         read.rows.extend(rows.of(Component::Deadline).map(|(path, row)| (path.clone(), row.clone())));
         match next {
             Next::Read(wanted) => {
@@ -128,7 +128,8 @@ impl GroupWalk {
                     read.rows.entry(path.clone()).or_insert_with(|| row.clone());
                 }
                 let group = group.take().map(|group| (Section::GROUPS.path(&op.group), group));
-                let decided = Decided { reply: stream_reply(&reply), changes: take(changes), group };
+                let spared = take(&mut delivery.spared);
+                let decided = Decided { reply: stream_reply(&reply), changes: take(changes), group, spared };
                 Ok(Progress::Done { rows: take(read), skipped: 0, narrowed: Some(Narrowed::Group(Box::new(decided))) })
             }
         }
