@@ -12,12 +12,17 @@ use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::consistency::{Consistency, Receipt};
 use crate::data::id::{Incarnation, OpId, Partition};
 use crate::data::lifetime::is_sealed;
+use crate::data::list::End;
 use crate::data::mutation::{Delta, Effect, Mutation};
 use crate::data::notification::Notice;
 use crate::data::object::Object;
 use crate::data::op::{DeadlineCondition, Key, Op, Reply, Request, RequestError, Response};
+use crate::data::operation::Operation;
 use crate::data::path::{Component, Path, key_prefix, lookup_key};
 use crate::data::row::{Deadline, Generation, Put, Row};
+use crate::data::section::Section;
+use crate::data::stream::StreamOp;
+use crate::data::types::Type;
 use crate::node::coordinator::{Attachment, Coordinator, Origin, RequestContext, check_op_id};
 use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
@@ -26,11 +31,14 @@ use crate::node::replica::garbage::Omit;
 use crate::node::replica::gc::agreed;
 use crate::node::replica::{Overlay, Replica};
 use crate::node::replies::{ReplyRow, StoredReply, reply_lost};
+use crate::node::types::group::rows::rewind_to_position;
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::{PROVENANCE_VERSION, Record};
 use crate::ring::view::View;
 use crate::storage::{Buffered, Space, StoreError};
 use crate::wire::carriers::first_reply::CARRIED_BYTES_MAX;
+use crate::wire::carriers::op::{Decoded, carried_type};
+use crate::wire::carriers::stretch::{Part, Stretch};
 use crate::wire::message::PAGE_BYTES;
 use crate::wire::message::Scope;
 use crate::wire::serial::{Answer, Call, Place};
@@ -224,6 +232,7 @@ impl Draft {
             let receipt = Receipt { unchanged: true, ..Receipt::default() };
             return Ok(Answer { response: Response { result: Err(error), receipt }, place: None });
         }
+        self.rewind_groups(cx, request)?;
         let (before, bytes_before) = (self.position, self.bytes);
         let clocks = Clocks::new(cx, sender_ms, self.time_ms);
         let mut result = self.execute_if_equal(cx, call, clocks)?;
@@ -314,6 +323,42 @@ impl Draft {
         self.notices.append(&mut out.notices);
         let unfinished = || Err(RequestError::Protocol("a serial command waited for another node".into()));
         Ok(out.replies.pop().map_or_else(unfinished, |reply| reply.response.result))
+    }
+
+    /// Makes sure that the entries which `request` adds to a stream are new to its groups. A restore can discard serial
+    /// positions, and keep a plain delivery whose cursor has passed them. A policy rules out plain deliveries.
+    fn rewind_groups(&mut self, cx: &mut SerialContext, Request { key, op, .. }: &Request) -> Result<(), StoreError> {
+        let adds = || {
+            let decoded = Decoded::new(op);
+            matches!(decoded.operation(op), Operation::Stream(StreamOp::Add { .. } | StreamOp::Import { .. }))
+        };
+        if carried_type(op) != Some(Type::Stream) || cx.view.is_serial(key) || !adds() {
+            return Ok(());
+        }
+        let (part, expired) = (Part { section: Section::GROUPS, ..Part::default() }, Vec::new());
+        let groups = Stretch {
+            from: End::Left,
+            after: None,
+            limit: LISTED_ENTRIES_MAX as u32,
+            counts_only: false,
+            expired,
+            since: None,
+            part,
+        };
+        self.with_fork(cx, |draft, overlay, now| {
+            let object = Object::new(draft.fork.read(overlay, key, &groups.scope())?);
+            let position = draft.position;
+            let rewind = |stamp| rewind_to_position(&object, position, stamp, now.wall_ms);
+            if let Some(latest) = object.rows.values().filter_map(Row::stamp).max()
+                && !rewind(latest).is_empty()
+            {
+                draft.fork.build_and_apply(overlay, now, key, None, false, latest.hlc, |mint| {
+                    let effects = rewind(mint.stamp).into_iter();
+                    effects.map(|effect| Mutation { dot: mint.dot(), effects: vec![effect] }).collect()
+                })?;
+            }
+            Ok(())
+        })
     }
 
     /// Makes sure that all later commands agree with the current command about whether `key` has expired.

@@ -4,10 +4,12 @@ use std::ops::RangeInclusive;
 
 use super::Cluster;
 use super::serial::serial;
+use crate::data::clock::Hlc;
 use crate::data::consistency::Consistency;
 use crate::data::id::Incarnation;
+use crate::data::mutation::{Effect, Mutation};
 use crate::data::op::{DeadlineCondition, Key, Op, RequestError};
-use crate::data::row::Row;
+use crate::data::row::{Generation, Put, Row};
 use crate::data::section::Section;
 use crate::data::stream::{Entry, NewId, StreamError, StreamId, StreamOp};
 use crate::data::stream_group::{Claim, GroupAction as Action, GroupOp, GroupReply as Answer};
@@ -15,6 +17,7 @@ use crate::data::terms::Terms;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::types::group::rows::Group;
 use crate::storage::{MemoryStore, Space, Storage};
+use crate::wire::codec;
 use crate::wire::message::Scope;
 
 const CREATE: Action = Action::Create { start: None, entries_read: None, makes_stream: true };
@@ -173,6 +176,29 @@ fn an_id_of_two_entries_stays_pending_until_both_deliveries_are_acknowledged() {
         assert_eq!(run(cluster, 0, Action::Ack { ids: vec![id(1)] }), Answer::Count(1));
         assert_eq!(pending(cluster, 0).len(), left);
     }
+}
+
+#[test]
+fn a_serial_entry_is_delivered_although_a_restored_cursor_has_passed_its_position() {
+    let (cluster, mut group) = (&mut Cluster::new(), Group { placed: 1, ..Group::default() });
+    add(cluster, 0, 1);
+    group.cursor.dots.insert_upto(Incarnation::SERIAL, 50);
+    let now = cluster.now;
+    cluster.with_replica(0, |replica, overlay| {
+        let written = replica.build_and_apply(overlay, now, &Key::new("k"), None, false, Hlc(0), |mint| {
+            let put = Some(Put::Field { stamp: mint.stamp, life: Generation(0), payload: codec::encode_v7(&group) });
+            let effects = vec![Effect { path: Section::GROUPS.path(b"g"), removes: Vec::new(), put }];
+            vec![Mutation { dot: mint.dot(), effects }]
+        });
+        written.unwrap();
+        replica.finish(overlay);
+    });
+    cluster.wait(3);
+    assert_eq!(drain(cluster, 0), [1]);
+    let add =
+        StreamOp::Add { id: NewId::Exact(id(2)), fields: vec!["f".into(), "v".into()], if_exists: false, trim: None };
+    cluster.run_with(0, "k", add.into_op(), serial()).0.result.unwrap();
+    assert_eq!(drain(cluster, 0), [2]);
 }
 
 #[test]

@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 use crate::data::clock::Stamp;
-use crate::data::id::{Dot, mix64};
+use crate::data::context::Interval;
+use crate::data::id::{Dot, Incarnation, mix64};
+use crate::data::mutation::Effect;
 use crate::data::object::Object;
 use crate::data::op::Reply;
 use crate::data::path::Path;
@@ -103,6 +105,26 @@ pub(crate) fn decode<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
     codec::decode_v7(value, MESSAGE_BYTES_MAX).ok()
 }
 
+/// Returns the effects that take the serial positions after `position` out of the cursors in `object`.
+pub(crate) fn rewind_to_position(object: &Object, position: u64, stamp: Stamp, wall_ms: u64) -> Vec<Effect> {
+    Vec::from_iter(object.rows.iter().filter_map(|(path, row)| {
+        let mut group = Page { object, wall_ms }.group(&Section::GROUPS.name_at(path)?)?;
+        if group.cursor.dots.greatest(Incarnation::SERIAL) <= position {
+            return None;
+        }
+        for interval in std::mem::take(&mut group.cursor.dots).intervals() {
+            let last =
+                if interval.incarnation == Incarnation::SERIAL { interval.last.min(position) } else { interval.last };
+            if interval.first <= last {
+                group.cursor.dots.insert_interval(Interval { last, ..interval });
+            }
+        }
+        let life = object.generation_of_entry(object.register_in(row, wall_ms)?.written())?;
+        let put = Some(Put::Field { stamp, life, payload: group.placed_by(stamp) });
+        Some(Effect { path: path.clone(), removes: row.removable(), put })
+    }))
+}
+
 /// The result of an operation whose reads have ended.
 #[derive(Debug)]
 pub(crate) struct Decided {
@@ -156,7 +178,6 @@ impl Page<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::id::Incarnation;
 
     fn dot(counter: u64) -> Dot {
         Dot { incarnation: Incarnation(9), counter }
