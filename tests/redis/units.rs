@@ -153,7 +153,7 @@ fn the_messages_of_scripts_on_one_key_arrive_once_and_in_order() {
     let cluster = Cluster::shared();
     let mut listener = cluster.resp(2);
     assert_eq!(listener.line("SUBSCRIBE counted"), "[subscribe, counted, :1]");
-    let script = "for _ = 1, 2 do redis.call('PUBLISH', 'counted', redis.call('INCR', KEYS[1])) end return 1";
+    let script = "local n = redis.call('INCRBY', KEYS[1], 2) for i = n - 1, n do redis.call('PUBLISH', 'counted', i) end return 1";
     let replies =
         cluster.through_all_nodes(|resp| (0..5).map(|_| resp.ask(&["EVAL", script, "1", "u:told"])).collect());
     assert_eq!(replies, vec![":1"; 30]);

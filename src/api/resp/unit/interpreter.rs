@@ -14,7 +14,7 @@ use crate::api::resp::cluster::node_info;
 use crate::api::resp::keys::{paged_read, paged_removal};
 use crate::api::resp::lua::{self, Failure, Job, Pool};
 use crate::api::resp::plan::{Many, Part, Plan};
-use crate::api::resp::pop::Source;
+use crate::api::resp::pop::{Source, is_empty};
 use crate::api::resp::protocol::frame::{Frame, Version};
 use crate::api::resp::protocol::parser;
 use crate::api::resp::scripts::Venue;
@@ -43,8 +43,6 @@ use crate::wire::unit::ScriptId;
 
 /// The longest time for which a script occupies a real lane. Nearly all reach their limit of instructions much sooner.
 const LANE_US_MAX: u64 = 50_000;
-/// The commands with which a script can store an element that it has popped.
-const STORING: [&str; 8] = ["lpush", "rpush", "sadd", "zadd", "hset", "hmset", "set", "xadd"];
 
 /// The reply to a script's bundle. It travels between nodes, and is encoded by position.
 #[derive(Default, Serialize, Deserialize)]
@@ -147,15 +145,12 @@ impl<B: Backend> Interpreter for LaneInterpreter<B> {
             caller,
             request,
             venue,
-            taken: Vec::new(),
             result: ScriptResult::default(),
         };
         let ended = lua::run(&job, |arguments| run.call(arguments));
         let reply = match ended {
             // No rollback could undo an entry of the `ACL LOG`, so the driver runs the script and records the refusal.
             _ if run.caller.has_unrecorded_refusal() => return Err(Decline::NotNow),
-            // The reply would be the only copy of these elements, and nobody could put them back if it were lost.
-            _ if !run.taken.is_empty() => return Err(Decline::Unfit),
             Ok(reply) => reply,
             Err(failure @ Failure::Raised(_)) => Frame::Error(server.scripts.describe(failure, id).text),
             Err(Failure::Overloaded) => return Err(Decline::NotNow),
@@ -181,8 +176,6 @@ struct Run<'a> {
     caller: Caller,
     request: &'a mut dyn FnMut(Key, Op, Wave) -> Option<Response>,
     venue: Venue,
-    /// The elements that the script has popped, and has not stored again.
-    taken: Vec<Bytes>,
     result: ScriptResult,
 }
 
@@ -198,12 +191,7 @@ impl Run<'_> {
         };
         match self.invocation.prepare(&resolved, self.server, &self.facts) {
             Ok((Task::Plan(plan) | Task::Blocking(_, plan), _)) => {
-                let writes_before = self.result.writes;
-                let reply = self.plan(namespace::moved(plan, self.invocation.namespace))?;
-                if !self.taken.is_empty() && self.result.writes > writes_before && STORING.contains(&resolved.name()) {
-                    self.note_stored(&resolved.arguments()[2..]);
-                }
-                Some(reply)
+                self.plan(namespace::moved(plan, self.invocation.namespace))
             }
             Ok((Task::Publish(_), _)) if self.venue == Venue::LaneUnderLocks && resolved.name() == "publish" => {
                 self.hold_message(resolved.arguments())
@@ -212,14 +200,6 @@ impl Run<'_> {
             Ok(_) => Some(Frame::Error(not_allowed(resolved.name()).text)),
             Err(error) if error.is_cluster_failure() => None,
             Err(error) => Some(Frame::Error(error.text)),
-        }
-    }
-
-    fn note_stored(&mut self, values: &[Bytes]) {
-        for value in values {
-            if let Some(at) = self.taken.iter().position(|element| element == value) {
-                self.taken.swap_remove(at);
-            }
         }
     }
 
@@ -294,11 +274,6 @@ impl Run<'_> {
             Wave::First
         };
         let Response { result, receipt } = (self.request)(key, op, wave)?;
-        match &result {
-            Ok(Reply::Members(elements)) if is_pop => self.taken.extend_from_slice(elements),
-            Ok(Reply::Pairs(pairs)) if is_pop => self.taken.extend(pairs.iter().map(|(member, _)| member.clone())),
-            _ => {}
-        }
         if is_write && result.is_ok() && !receipt.unchanged {
             self.result.writes += 1;
             self.result.filled.extend(filled);
@@ -306,7 +281,10 @@ impl Run<'_> {
             self.result.reads += 1;
         }
         match result {
-            _ if self.taken.len() > COMMANDS_MAX => None,
+            // The write may record that a message was sent, and the message would be lost with the bundle's reply.
+            _ if is_write && !self.result.messages.is_empty() => None,
+            // Nobody could put these elements back if the reply were lost.
+            Ok(reply) if is_pop && !is_empty(&reply) => None,
             // The collection must be counted in pages.
             Ok(Reply::Value(None)) if is_count => None,
             Ok(reply) if is_of_group && matches!(GroupReply::of(&reply), Some(GroupReply::Partial { .. })) => None,

@@ -35,12 +35,8 @@ fn requests(cluster: &mut Cluster, script: &str, rank: usize) -> usize {
 #[test]
 fn a_script_that_moves_a_job_is_one_bundle() {
     let mut cluster = Cluster::start();
-    let by_hand = "local job = redis.call('RPOP', KEYS[1]) redis.call('ZADD', KEYS[1] .. 'z', 1, job) \
-        redis.call('SADD', KEYS[1] .. 's', redis.call('ZPOPMIN', KEYS[1] .. 'z')[1]) return job";
-    for script in [NEXT_JOB, by_hand] {
-        // On a quiet link, the second owner gets a refusal from its own lane, and probes the first.
-        assert_eq!([0, 1].map(|rank| requests(&mut cluster, script, rank)), [1, 3], "{script}");
-    }
+    // On a quiet link, the second owner gets a refusal from its own lane, and probes the first.
+    assert_eq!([0, 1].map(|rank| requests(&mut cluster, NEXT_JOB, rank)), [1, 3]);
 }
 
 #[test]
@@ -50,7 +46,14 @@ fn a_script_that_publishes_is_one_bundle_under_its_lock() {
 }
 
 #[test]
-fn a_script_that_only_returns_its_job_leaves_the_pop_to_the_driver() {
-    let script = "local job = redis.call('RPOP', KEYS[1]) redis.call('SET', KEYS[1] .. 'busy', 1) return job";
+fn a_script_that_returns_its_job_leaves_the_pop_to_the_driver() {
+    let script = "local job = redis.call('RPOP', KEYS[1]) redis.call('SET', KEYS[1] .. 'latest', job) return job";
+    assert!(requests(&mut Cluster::start(), script, 0) > 3);
+}
+
+#[test]
+fn a_script_that_publishes_its_job_before_removing_it_runs_call_by_call() {
+    let script = "local job = redis.call('LINDEX', KEYS[1], -1) redis.call('PUBLISH', 'jobs', job) \
+        redis.call('LREM', KEYS[1], -1, job) return job";
     assert!(requests(&mut Cluster::start(), script, 0) > 3);
 }
