@@ -328,6 +328,35 @@ fn a_moved_member_stays_in_its_source_until_the_copy_is_acknowledged() {
 }
 
 #[test]
+fn a_command_that_repeats_the_removal_of_a_failed_move_brings_the_copy() {
+    let mut cluster = Cluster { repairs: false, ..Cluster::distant() };
+    cluster.run(0, "k", add("job"));
+    cluster.wait(1);
+    let ticket = cluster.send_script(move_member("job"));
+    cluster.copy_next_write();
+    cluster.queue.clear();
+    assert!(matches!(cluster.verdict(ticket), Verdict::Script { failure: Some(_), .. }));
+    cluster.run(0, "k", Op::SetRemove { members: vec!["job".into()] });
+    cluster.isolate(Some(0));
+    assert_eq!(["k", NEAR].map(|key| cluster.run(1, key, Op::Exists)), [false, true].map(Reply::Bool));
+}
+
+#[test]
+fn the_other_removals_of_a_script_that_moves_wait_too() {
+    let mut cluster = Cluster { repairs: false, ..Cluster::distant() };
+    cluster.run(0, "k", add("job"));
+    cluster.run(0, "{k}old", add("data"));
+    cluster.wait(1);
+    let by_hand = vec![("{k}new", add("data")), ("{k}old", Op::Delete)];
+    let ticket = cluster.send_script([by_hand, move_member("job")].concat());
+    cluster.copy_next_write();
+    cluster.cut.extend([(1, 0), (2, 0)]);
+    assert!(matches!(cluster.verdict(ticket), Verdict::Script { failure: Some(_), .. }));
+    cluster.isolate(Some(0));
+    assert_eq!(cluster.run(1, "{k}old", Op::Exists), Reply::Bool(true));
+}
+
+#[test]
 fn many_scripts_that_move_share_three_round_trips() {
     let (mut cluster, members) = (Cluster::distant(), ["a", "b", "c", "d"]);
     cluster.run(0, "k", Op::SetAdd { members: members.map(Bytes::from).into() });

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::lock::Part;
+use super::moves::Moves;
 use super::trial::{Done, Ran};
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, Op, Reply, RequestError, Response};
@@ -68,6 +69,7 @@ pub(in crate::node::coordinator) struct Bundles {
     pub done: Option<Done>,
     /// Each of these has a write in flight, whose deadline is the bundle's.
     settling: BTreeMap<Ticket, Settling>,
+    pub(super) moves: Moves,
     /// The time of arrival and the confirmation of each unit's probe.
     pub probes: BTreeMap<(Partition, u64), (u64, Confirmation)>,
     /// The time of each owner's latest reply to a unit. Other messages do not show that the owner receives any.
@@ -206,6 +208,8 @@ impl Coordinator {
             self.finish(cx, running, Ok(reply))?;
         } else {
             running.stage = Stage::Settling;
+            let sources = second_wave.iter().map(|(_, write)| write.running.request.key.clone()).collect();
+            self.bundles.moves.begin((running.partition, ticket), sources, cx.now.mono_us);
             let settling = Settling { running, reply, open: writes.len(), second_wave, has_write_receipt: false };
             self.bundles.settling.insert(ticket, settling);
         }
@@ -260,6 +264,9 @@ impl Coordinator {
                 Verdict::Declined(_) => {}
             }
             settling.reply = verdict.to_reply();
+            if !settling.second_wave.is_empty() {
+                self.bundles.moves.limit();
+            }
             // Anti-entropy delivers these removals along with the copies, so their keyspace events are due.
             for (_, mut write) in std::mem::take(&mut settling.second_wave) {
                 cx.out.notices.append(&mut write.running.notices);
@@ -269,6 +276,7 @@ impl Coordinator {
         if settling.open == 0 && !settling.second_wave.is_empty() {
             let writes = std::mem::take(&mut settling.second_wave);
             settling.open = writes.len();
+            self.bundles.moves.end((settling.running.partition, bundle));
             return self.send_wave(cx, bundle, writes);
         }
         if settling.open == 0

@@ -15,6 +15,7 @@ use crate::node::coordinator::write::build::StoredWrite;
 use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::savepoint::Savepoint;
+use crate::node::types::needs::Handling;
 use crate::ring::slot::slot;
 use crate::storage::StoreError;
 use crate::wire::bundle::{BYTES_MAX, COMMANDS_MAX, Command, Decline, Turn, Verdict, Work, is_unbounded_read};
@@ -62,6 +63,8 @@ struct Trial<'a> {
     writes: Vec<(usize, StoredWrite)>,
     /// The indexes of the writes that belong to the second wave.
     withheld: Vec<usize>,
+    /// True for a script that pops, moves or publishes. Its other removals may end a move too.
+    has_waves: bool,
 }
 
 impl Coordinator {
@@ -84,10 +87,11 @@ impl Coordinator {
             receipt,
             writes,
             withheld,
+            has_waves: bundle.is_script() && matches!(bundle.turn, Turn::Held { .. }),
         };
         let reply_max = BYTES_MAX.min(cx.options.message_bytes_max / 2);
         let reply = trial.run(cx, &bundle.work).and_then(|verdict| verdict.to_reply_within(reply_max).ok_or(UNFIT));
-        let Trial { savepoint, commands, reads, keys, receipt, mut writes, withheld, .. } = trial;
+        let Trial { savepoint, commands, reads, keys, receipt, mut writes, mut withheld, has_waves, .. } = trial;
         debug_assert_eq!(sends, cx.out.sends.len(), "a trial must send no message");
         match reply {
             Ok(reply) => {
@@ -104,6 +108,9 @@ impl Coordinator {
                     cx.stats.add("units_total", (keys.len() + unused) as u64);
                 }
                 let waits = withheld.len() < writes.len() && cx.options.planted != InjectedBug::RemovalsOvertakeCopies;
+                if has_waves {
+                    withheld.extend(later_removals(&writes));
+                }
                 let second_wave = writes.extract_if(.., |write| waits && withheld.contains(&write.0)).collect();
                 Ok(Ok(Ran { reply, receipt, writes, second_wave }))
             }
@@ -171,6 +178,7 @@ impl Trial<'_> {
         if !self.coordinator.units.admits(&key, self.bundle) && !declared.contains(&key) {
             return Err(NOT_NOW);
         }
+        self.has_waves |= wave == Wave::Second;
         let op_id = self.bundle.request.op_id.filter(|_| !op.is_read()).map(|id| derived(id, self.commands));
         self.run_request(cx, key, op, op_id, wave)
     }
@@ -184,7 +192,7 @@ impl Trial<'_> {
         wave: Wave,
     ) -> Result<Response, Stop> {
         let (bundle, index) = (self.bundle, self.commands);
-        // Only a driver that has sent a pop by itself can put its elements back, so a bundle must store them elsewhere.
+        // Only a driver that has sent a pop by itself can put its elements back, so an interpreter must check that it finds none.
         let may_lose_elements = wave == Wave::First && op.only_removes() && Decoded::new(&op).operation(&op).is_pop();
         if index >= COMMANDS_MAX
             || may_lose_elements
@@ -266,6 +274,17 @@ impl Trial<'_> {
         self.writes.push((index, write));
         Ok(Response { result: Ok(reply.ok_or(NOT_NOW)?), receipt })
     }
+}
+
+/// Returns the indexes of the removals that follow an addition, except a `DEL` whose key is then written again.
+fn later_removals(writes: &[(usize, StoredWrite)]) -> impl Iterator<Item = usize> {
+    let later = writes.iter().skip_while(|(_, write)| write.running.request.op.only_removes());
+    later.filter_map(move |(index, write)| {
+        let request = &write.running.request;
+        let is_replaced = write.running.needs.handling == Handling::DeletesAll
+            && writes.iter().any(|(at, next)| at > index && next.running.request.key == request.key);
+        (request.op.only_removes() && write.has_effect() && !is_replaced).then_some(*index)
+    })
 }
 
 /// Returns the operation ID of a script's request with this index. It has the time of the bundle's `id`.
