@@ -192,7 +192,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         started: &mut Vec<(u64, Work)>,
     ) {
         let barrier = resolved.is_barrier();
-        let prepared = self.prepare(resolved, style.queue_bytes, backend);
+        let is_range = matches!(resolved.name(), "xrange" | "xrevrange");
+        let mut prepared = self.prepare(resolved, style.queue_bytes, backend);
+        // Outside a unit only the encoder reads the reply, so the entries need no frames.
+        if is_range && let Ok((Action::Run(Runnable::Plan(Plan::One(_, _, Shape::Plain(framing)))), _)) = &mut prepared
+        {
+            *framing = shape::pairs;
+            style.lists_entries = true;
+        }
         // `HELLO` replies in the version it selected, and `CLIENT REPLY` in the mode it selected.
         style.version = self.session.version;
         match self.session.reply_mode {

@@ -14,6 +14,7 @@ use crate::api::resp::mailbox::{Delivered, PendingReply};
 use crate::api::resp::plan::Plan;
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{self, Answer, ErrorReply, Outcome};
+use crate::api::resp::stream::syntax::encode_entries;
 use crate::host::clock;
 use crate::host::reply::reply_bytes;
 use crate::host::telemetry::Phases;
@@ -159,7 +160,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     true => Frame::Error(without_invitation(error).text),
                     false => self.error_frame(error, backend),
                 });
-                frame.encode(style.version, &mut self.out);
+                match frame {
+                    Frame::Pairs(entries) if style.lists_entries => encode_entries(entries, &mut self.out),
+                    frame => frame.encode(style.version, &mut self.out),
+                }
             }
         }
         if has_written {

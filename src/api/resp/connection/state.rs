@@ -60,13 +60,15 @@ pub(super) struct ReplyStyle {
     pub slot: Option<u16>,
     /// True if the command makes serial requests.
     pub is_serial: bool,
+    /// True if the reply pairs the IDs of stream entries with their rows, and must be encoded as nested arrays.
+    pub lists_entries: bool,
     pub role: Role,
 }
 
 impl ReplyStyle {
     #[inline]
     pub(super) fn new(version: Version, silent: bool, queue_bytes: usize) -> Self {
-        Self { version, silent, queue_bytes, slot: None, is_serial: false, role: Role::Other }
+        Self { version, silent, queue_bytes, slot: None, is_serial: false, lists_entries: false, role: Role::Other }
     }
 }
 

@@ -154,7 +154,7 @@ impl Frame {
     }
 }
 
-fn bulk(bytes: &[u8], out: &mut BytesMut) {
+pub(in crate::api::resp) fn bulk(bytes: &[u8], out: &mut BytesMut) {
     out.reserve(bytes.len() + 24);
     head(b'$', bytes.len() as i64, out);
     out.put_slice(bytes);
@@ -167,7 +167,7 @@ fn map_head(pairs: i64, three: bool, out: &mut BytesMut) {
 }
 
 /// Writes a type byte, a number and CRLF. Nearly every reply starts this way, so it avoids the overhead of `write!`.
-fn head(kind: u8, number: i64, out: &mut BytesMut) {
+pub(in crate::api::resp) fn head(kind: u8, number: i64, out: &mut BytesMut) {
     let mut line = [0; 24];
     let mut at = line.len() - 2;
     line[at..].copy_from_slice(b"\r\n");

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use bytes::{Bytes, BytesMut};
 
 use crate::api::resp::protocol::error::Refusal;
-use crate::api::resp::protocol::frame::Frame;
+use crate::api::resp::protocol::frame::{Frame, bulk, head};
 use crate::data::stream::{Entry, NewId, StreamId};
 
 const INVALID_ID: &str = "ERR Invalid stream ID specified as stream command argument";
@@ -76,6 +76,22 @@ pub(crate) fn entry_frames(entries: &[Entry]) -> Vec<Frame> {
         Frame::Array(vec![Frame::Bulk(ids.split().freeze()), fields])
     };
     entries.iter().map(frame).collect()
+}
+
+/// Appends the array of [`entry_frames`] for the reply to a range, without building the frames.
+pub(crate) fn encode_entries(entries: Vec<(Bytes, Bytes)>, out: &mut BytesMut) {
+    let (mut text, mut fields) = (String::with_capacity(ID_BYTES), Vec::<Bytes>::new());
+    head(b'*', entries.len() as i64, out);
+    for (name, value) in entries {
+        let entry = Entry { id: StreamId::from_bytes(&name).unwrap_or_default(), value };
+        text.clear();
+        let _ = write!(text, "{}", entry.id);
+        fields.extend(entry.fields());
+        head(b'*', 2, out);
+        bulk(text.as_bytes(), out);
+        head(b'*', fields.len() as i64, out);
+        fields.drain(..).for_each(|field| bulk(&field, out));
+    }
 }
 
 #[cfg(test)]

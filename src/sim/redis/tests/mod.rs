@@ -24,7 +24,7 @@ LPOP            1         9      3       12          140
 MULTI           1         9      0        6          140
 EVAL            1         9      0        3          120
 XADD            1         9      1       12          140
-XRANGE          1         2      1        0          430
+XRANGE          1         2      1        0          130
 XREADGROUP      1         9      9       30          380
 ";
 
