@@ -168,3 +168,43 @@ fn a_producer_needs_no_right_to_read_and_gets_no_entry() {
         ("XCLAIM out g c 0 1 FORCE", "-NOPERM"),
     ]);
 }
+
+#[test]
+fn a_blocked_worker_loses_no_entry_when_its_other_stream_is_deleted() {
+    let cluster = Cluster::shared();
+    let mut resp =
+        cluster.patient(1).after("XGROUP CREATE {xd}a g $ MKSTREAM").after("XGROUP CREATE {xd}b g $ MKSTREAM");
+    let mut worker = block(&cluster, 2, "XREADGROUP GROUP g c NOACK BLOCK 0 STREAMS {xd}a {xd}b > >");
+    let script = "redis.call('XADD', KEYS[1], '1', 'f', 'job') return redis.call('DEL', KEYS[2])";
+    assert_eq!(resp.ask(&["EVAL", script, "2", "{xd}a", "{xd}b"]), ":1");
+    let replies = [worker.reply(), resp.line("XREADGROUP GROUP g c STREAMS {xd}a >")];
+    assert!(replies.iter().any(|reply| reply.contains("job")), "{replies:?}");
+}
+
+#[test]
+fn trims_and_groups_continue_beyond_one_request() {
+    let cluster = Cluster::shared();
+    let (mut resp, value) = (cluster.patient(1), "v".repeat(2_000));
+    for first in (1..=5_000).step_by(50) {
+        let commands = Vec::from_iter((first..first + 50).map(|id| format!("XADD xl:s {id} f {value}\r\n")));
+        resp.send(commands.concat().as_bytes());
+        (first..first + 50).for_each(|id| assert_eq!(resp.reply(), format!("{id}-0")));
+    }
+    for group in ["g", "h"] {
+        assert_eq!(resp.line(&format!("XGROUP CREATE xl:s {group} 0")), "+OK");
+        for _ in 0..10 {
+            let reply = resp.line(&format!("XREADGROUP GROUP {group} c COUNT 250 STREAMS xl:s >"));
+            assert_eq!(reply.matches('f').count(), 250);
+        }
+    }
+    resp.check(&[
+        ("XGROUP DELCONSUMER xl:s g c", ":2500"),
+        ("XPENDING xl:s g", "[:0,"),
+        ("XGROUP DESTROY xl:s h", ":1"),
+        ("XGROUP CREATE xl:s h 4999", "+OK"),
+        ("XPENDING xl:s h", "[:0,"),
+        ("XREADGROUP GROUP h c COUNT 1 STREAMS xl:s >", "[[xl:s, [[5000-0, "),
+        ("XTRIM xl:s MAXLEN 2", ":4998"),
+        ("XRANGE xl:s - + COUNT 1", "[[4999-0, "),
+    ]);
+}

@@ -9,7 +9,7 @@ use crate::api::resp::execute::keep_weaker;
 use crate::api::resp::keys::paged_read;
 use crate::api::resp::limits::budget::Budget;
 use crate::api::resp::protocol::frame::Frame;
-use crate::api::resp::protocol::outcome::{Code, ErrorReply};
+use crate::api::resp::protocol::outcome::{Applied, Code, ErrorReply};
 use crate::api::resp::stream::read::{self, BlockingRead, Found, Start};
 use crate::api::resp::unit::outside_unit;
 use crate::data::op::{Key, Op, Reply, Response};
@@ -38,6 +38,7 @@ impl Waiter {
         let hashes: Vec<u64> = keys.iter().map(|key| stream_hash(key_hash(key))).collect();
         let due: Vec<usize> = (0..keys.len()).filter(|at| place.unchecked.contains(&hashes[*at])).collect();
         let (mut listed, mut unchecked) = (Vec::new(), Vec::new());
+        let mut failures = Vec::<ErrorReply>::new();
         // No stream may deliver entries if a later one lacks the group.
         let needs_probes = has_group && keys.len() > 1 && !self.has_waited;
         for is_probe in [true, false].into_iter().skip(usize::from(!needs_probes)) {
@@ -69,10 +70,15 @@ impl Waiter {
                     Err(error) if error.code == Code::WrongType && was_empty => continue,
                     Err(error) => error,
                 };
-                if !failure.is_transient() {
-                    return Err(failure);
-                }
+                failures.extend(Some(failure).filter(|failure| !failure.is_transient()));
                 unchecked.push(hashes[at]);
+            }
+            // A group has passed the listed entries, and a refusal recurs in the next read. An unknown outcome must be
+            // reported if it may have left pending entries, and the client then finds the listed ones among those.
+            let has_delivered = has_group && !listed.is_empty();
+            let may_wait = |failure: &ErrorReply| has_delivered && (read.no_ack || failure.applied == Applied::No);
+            if let Some(failure) = failures.drain(..).find(|failure| !may_wait(failure)) {
+                return Err(failure);
             }
         }
         // A stream that had entries stays unchecked too, so that the group's next waiter reads it.

@@ -25,7 +25,7 @@ pub(crate) struct StreamRead {
     /// The time after `BLOCK`, where 0 sets no limit.
     pub block_ms: Option<u64>,
     count: Option<u64>,
-    no_ack: bool,
+    pub no_ack: bool,
 }
 
 /// The place from which a command reads one stream.
