@@ -22,21 +22,23 @@ pub(super) const TASKS: &[task::Entry] = &[(&["xread", "xreadgroup"], |call, pla
     Ok(Task::Blocking(Box::new(task::Awaited::Entries(blocking)), plan))
 })];
 
-/// Returns the streams that the reply lists, or the error of the first stream that has one.
+/// Returns the streams that the reply lists, or the error of the first stream that has one. No error replaces the
+/// entries of a read with `NOACK`, which no later read would find.
 fn listed(
     read: &StreamRead,
     streams: &[(Bytes, Start)],
     results: impl IntoIterator<Item = Part>,
 ) -> Result<Vec<(Frame, Frame)>, Refusal> {
-    let mut listed = Vec::new();
+    let (mut listed, mut refusal) = (Vec::new(), None::<Refusal>);
     for ((key, start), result) in streams.iter().zip(results) {
-        match read.found(*start, &result?) {
-            Found::Entries(entries) => listed.push((Frame::Bulk(key.clone()), entries)),
-            Found::Nothing => {}
-            Found::NoStream | Found::NoGroup => return Err(read.no_group(key)),
+        match result.map(|reply| read.found(*start, &reply)) {
+            Ok(Found::Entries(entries)) => listed.push((Frame::Bulk(key.clone()), entries)),
+            Ok(Found::Nothing) => {}
+            Ok(Found::NoStream | Found::NoGroup) => refusal = refusal.or(Some(read.no_group(key))),
+            Err(error) => refusal = refusal.or(Some(error.into())),
         }
     }
-    Ok(listed)
+    refusal.filter(|_| !read.no_ack || listed.is_empty()).map_or(Ok(listed), Err)
 }
 
 fn xread(call: &mut Call<'_>) -> Result<Plan, Refusal> {
@@ -67,4 +69,26 @@ fn xread(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         (Err(refusal), _) | (_, Some((_, refusal))) => Plan::Now(Frame::Error(refusal)),
         (Ok(_), None) => read_all(read, streams),
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::op::RequestError;
+    use crate::data::stream::{Entry, StreamId};
+    use crate::data::stream_group::GroupReply;
+    use crate::wire::carriers::reply::stream_reply;
+
+    #[test]
+    fn an_error_replaces_only_entries_that_are_pending() {
+        let (entries, next) = (vec![Entry::new(StreamId::MAX, 1, &[])], StreamId::MIN);
+        let delivered =
+            stream_reply(&GroupReply::Delivered { entries, deleted: Vec::new(), next, is_new_consumer: false });
+        for line in ["XREADGROUP GROUP g c STREAMS a b > >", "XREADGROUP GROUP g c NOACK STREAMS a b > >"] {
+            let read = StreamRead::parse(&Vec::from_iter(line.split(' ').map(Bytes::from))).unwrap().0;
+            let streams = ["a", "b"].map(|key| (Bytes::from(key), Start::New));
+            let results = [Err(RequestError::given_up()), Ok(delivered.clone())];
+            assert_eq!(listed(&read, &streams, results).is_ok(), read.no_ack);
+        }
+    }
 }

@@ -15,7 +15,7 @@ use crate::api::resp::cluster::{failover, redirect};
 use crate::api::resp::dispatch::Resolved;
 use crate::api::resp::keys::paged_read;
 use crate::api::resp::limits::memory;
-use crate::api::resp::plan::{Plan, RequestOptions};
+use crate::api::resp::plan::{Plan, RequestOptions, Shape, shape};
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::ErrorReply;
 use crate::api::resp::pubsub;
