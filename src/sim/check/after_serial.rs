@@ -41,7 +41,7 @@ fn replay(world: &World, key: &Key, calls: &[usize]) -> Result<(), String> {
         if may_run_twice || world.exempts(Exemption::CopyLost, call, is_hidden) {
             break;
         }
-        let expected = model.run(call.op(), None);
+        let expected = model.run(call.op(), None, 0);
         if call.op().is_read() && answer.result != expected {
             return Err(format!("{key:?} is {model:?} after the calls {calls:?}, but call {number} gets {answer:?}"));
         }
