@@ -23,7 +23,8 @@
 //!
 //! A retry may report that it cannot find the first attempt's reply, but only while an owner, or the fallback node that
 //! coordinated that attempt, is unreachable. For example, the count of a `SADD` may be stored only on the other side of the partition, and a guess could be false. If the log has a
-//! size limit, the same holds for the list of the entries that the first attempt removed. Before cluster version 7, no node
+//! size limit, or that fallback node is reachable but no owner is,
+//! the same holds for the list of the entries that the first attempt removed. Before cluster version 7, no node
 //! stores a reply, so the retry of an applied write may always report that.
 
 use super::super::history::Call;
@@ -88,7 +89,10 @@ pub(crate) fn check(
     if world.exempts(Exemption::OldVersion, call, has_unstored_reply && *error == reply_lost()) {
         return Ok(());
     }
-    let may_lack_log = run.log_entries_max != u64::MAX;
+    // A fallback node has no log: after the handoff, it keeps only the ID of a write that it coordinated.
+    let reaches_coordinator = world.ghost.minted(call.op_id()).any(|(_, node)| reachable.contains(&node));
+    let reaches_owner = reachable.iter().any(|node| is_owner(*node));
+    let may_lack_log = run.log_entries_max != u64::MAX || reaches_coordinator && !reaches_owner;
     let lacks_first_attempt = *error == reply_lost() || *error == removals_lost() && may_lack_log;
     if world.exempts(Exemption::FirstReplyMissing, call, misses_owner && lacks_first_attempt) {
         return Ok(());
@@ -136,7 +140,7 @@ pub(crate) fn check(
     };
     let is_first_in_zone = |place: &usize| !reached_zones[..*place].contains(&reached_zones[*place]);
     let has_zones = (0..reached_zones.len()).filter(is_first_in_zone).count() >= usize::from(consistency.zones);
-    let can_read = has_enough(consistency.read) && reachable.iter().any(|node| is_owner(*node));
+    let can_read = has_enough(consistency.read) && reaches_owner;
     let can_succeed = match call.op() {
         op if op.is_read() => can_read,
         op => has_enough(consistency.write) && has_zones && (can_read || !plan::needs_pre_read(op)),
