@@ -28,6 +28,9 @@ pub(crate) const NOTICED_US: u64 = 300_000;
 const HANDBACK_US: u64 = 1_000_000;
 /// Every bound grows by this many round trips: those of a patience, a relay, an election, and the command itself.
 const ROUND_TRIPS: u64 = 12;
+/// A unit needs this many if its owner declines both bundles: one each for the probe and the lock, and three for each bundle
+/// and for each of its two commands.
+const UNIT_ROUND_TRIPS: u64 = 14;
 
 /// A group of commands with the same bounds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,9 +75,14 @@ pub(crate) fn check(world: &mut World, sample: &Sample) {
     let extra_us = 2 * distance_us * ROUND_TRIPS;
     let Some(bound) = sample.bound(&outage, extra_us) else { return };
     world.count(&format!("sim_timed_{:?}", sample.class).to_lowercase(), 1);
-    // A relay doubles the round trip of each of a unit's steps.
-    let hops = if sample.class == Class::Unit && matches!(outage.shape, Shape::Link(_)) { 2 } else { 1 };
-    let finding = sample.failure(world, &outage, extra_us).or_else(|| sample.delay(bound, hops * extra_us));
+    let round_trips = match (sample.class, outage.shape) {
+        // A relay doubles the round trip of each of a unit's steps.
+        (Class::Unit, Shape::Link(_)) => 2 * ROUND_TRIPS,
+        (Class::Unit, _) => UNIT_ROUND_TRIPS,
+        _ => ROUND_TRIPS,
+    };
+    let finding =
+        sample.failure(world, &outage, extra_us).or_else(|| sample.delay(bound, 2 * distance_us * round_trips));
     if let Some(finding) = finding.or_else(|| sample.overreaction(world, &outage)) {
         let message = sample.describe(world, &outage, &finding);
         world.violate("latency", message);
@@ -237,6 +245,18 @@ mod tests {
         ] {
             assert_eq!(finding(kind, &sample(class, node, begun_ms, bound_ms)), None);
             assert!(finding(kind, &sample(class, node, begun_ms, bound_ms + 1)).is_some(), "{kind:?} {class:?}");
+        }
+    }
+
+    #[test]
+    fn a_bound_grows_by_the_round_trips_of_its_class() {
+        for (class, bound_ms) in [(Class::Plain, 1_250), (Class::Unit, 1_450)] {
+            let is_late = |took_ms| {
+                let mut world = world_with(Kind::Pause, 0);
+                world.plan.weather.delay_min_us += 50_000;
+                finding_in(world, &sample(class, 1, 1_000, took_ms)).is_some()
+            };
+            assert!(!is_late(bound_ms) && is_late(bound_ms + 1), "{class:?}");
         }
     }
 
