@@ -68,6 +68,11 @@ impl Section {
         self.0.get(6..)
     }
 
+    /// Returns true for groups and consumers. Every delivery rewrites their rows, so the index has no hash or copy of them.
+    pub fn indexes_only_names(&self) -> bool {
+        matches!(self.as_bytes(), [b't', b'g' | b'c', ..])
+    }
+
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }

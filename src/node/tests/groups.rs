@@ -255,6 +255,21 @@ fn a_delivery_costs_the_same_at_any_length_and_an_empty_poll_writes_nothing() {
 }
 
 #[test]
+fn the_index_follows_consumers_that_are_added_rewritten_and_removed() {
+    let cluster = &mut with_group(Cluster::new());
+    fill(cluster, 1..=6);
+    let entries = |cluster: &mut Cluster| cluster.stored(0, Space::Meta, b'z').0;
+    let counts = ["a", "c", "b", "b", "a"].map(|name| {
+        run(cluster, 0, Action::Read { consumer: name.into(), count: 1, no_ack: true });
+        entries(cluster)
+    });
+    assert_eq!(counts.map(|count| count - counts[0]), [0, 1, 2, 2, 2]);
+    run(cluster, 0, Action::DeleteConsumer { consumer: "b".into(), from: StreamId::MIN });
+    assert_eq!(entries(cluster), counts[1]);
+    assert_eq!(drain(cluster, 1), [6]);
+}
+
+#[test]
 fn long_work_takes_several_requests() {
     let cluster = &mut with_group(Cluster::new());
     fill(cluster, 1..=35_500);

@@ -191,8 +191,9 @@ impl Replica {
     ) -> Result<Option<Option<Row>>, StoreError> {
         let Some((prefix, Component::Field, name)) = split_row_key(at) else { return Ok(None) };
         let Some((section, id)) = Section::split(name) else { return Ok(None) };
-        // Every addition reads a stream's head, which the cache of rows serves without a scan.
-        if section == Section::HEAD || self.scores.failure.is_some() || overlay.touches(Space::Rows, at) {
+        // Every addition reads a stream's head, and every delivery its group. The cache of rows serves them without a scan.
+        let prefers_cache = section == Section::HEAD || section.indexes_only_names();
+        if prefers_cache || self.scores.failure.is_some() || overlay.touches(Space::Rows, at) {
             return Ok(None);
         }
         let (Some(head), Some(mask)) =

@@ -12,7 +12,8 @@
 //! Elements with the same TTL generations share a chain, so a read skips an expired list without visiting it. An element
 //! has several generations only after concurrent writes. An empty list has no entry.
 //!
-//! Each [`Section`] of a stream is indexed like a list of its own, under a longer prefix ([`index_prefix`]).
+//! Each [`Section`] of a stream is indexed like a list of its own, under a longer prefix ([`index_prefix`]). The entry of a
+//! group or a consumer has the hash 0 and no row, so it stays the same when its row is rewritten.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ use crate::data::section::Section;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::arena::Arena;
 use crate::node::replica::rules::Rulebook;
-use crate::node::replica::{Overlay, Replica, corrupt, decode};
+use crate::node::replica::{Overlay, Replica, corrupt, decode, get_row};
 use crate::ring::record::PROVENANCE_VERSION;
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
@@ -57,12 +58,13 @@ pub(super) fn index_prefix(prefix: &[u8], section: &Section) -> IndexKey {
 /// The part of an element's row that the index records.
 pub(in crate::node::replica) struct Indexed {
     pub generations: Vec<Generation>,
-    pub hash: u64,
+    /// `None` if the index records nothing of the values.
+    pub hash: Option<u64>,
 }
 
 impl Indexed {
     /// `rules` holds the key's expiry rows and markers. Returns `None` if all entries of the row are superseded.
-    pub fn of(row: &Row, rules: &Object) -> Option<Self> {
+    pub fn of(section: &Section, row: &Row, rules: &Object) -> Option<Self> {
         let Row::Field(entries) = row else { return None };
         let (mut generations, mut hash) = (Vec::new(), 0);
         for entry in entries {
@@ -72,6 +74,7 @@ impl Indexed {
         }
         generations.sort_unstable();
         generations.dedup();
+        let hash = (!section.indexes_only_names()).then_some(hash);
         (!generations.is_empty()).then_some(Self { generations, hash })
     }
 }
@@ -195,6 +198,7 @@ fn add(
         chains.insert(at, Chain { generations, length: 0, digest: 0, ends: [None, None] });
     }
     let chain = &mut chains[at];
+    let (hash, row) = hash.map(|hash| (hash, row)).unwrap_or_default();
     (chain.length, chain.digest) = (chain.length + 1, chain.digest ^ hash);
     for end in [End::Left, End::Right] {
         if chain.is_beyond(end, id) {
@@ -214,6 +218,9 @@ impl Replica {
         changed: &[(Bytes, Bytes)],
         rules: &mut Rulebook,
     ) -> Result<(), StoreError> {
+        if section.indexes_only_names() && self.are_names_indexed(overlay, row_prefix, section, changed, rules)? {
+            return Ok(());
+        }
         let prefix: &[u8] = &index_prefix(row_prefix, section);
         let mut chains = self.list_head(overlay, row_prefix, section)?.chains().to_vec();
         for chain in &mut chains {
@@ -225,7 +232,7 @@ impl Replica {
             if !rules.is_whole() {
                 rules.cover(overlay, row_prefix, [(&section.path(id), &decoded)])?;
             }
-            if let Some(indexed) = Indexed::of(&decoded, &rules.known) {
+            if let Some(indexed) = Indexed::of(section, &decoded, &rules.known) {
                 let (key, value) = add(&mut self.arena, &mut chains, prefix, id, indexed, &row);
                 overlay.put(Space::Meta, key, value);
             }
@@ -242,6 +249,31 @@ impl Replica {
             self.objects.set_head(row_prefix, section.as_bytes(), Some(Arc::new(Head::List(chains))));
         }
         Ok(())
+    }
+
+    /// Returns true if each of the `changed` rows still exists, and is already in the chain of its generations.
+    fn are_names_indexed(
+        &mut self,
+        overlay: &Overlay,
+        row_prefix: &[u8],
+        section: &Section,
+        changed: &[(Bytes, Bytes)],
+        rules: &mut Rulebook,
+    ) -> Result<bool, StoreError> {
+        let (head, prefix) = (self.list_head(overlay, row_prefix, section)?, index_prefix(row_prefix, section));
+        for (id, at) in changed {
+            let Some(row) = get_row(overlay, at)? else { return Ok(false) };
+            if !rules.is_whole() {
+                rules.cover(overlay, row_prefix, [(&section.path(id), &row)])?;
+            }
+            let Some(Indexed { generations, .. }) = Indexed::of(section, &row, &rules.known) else { return Ok(false) };
+            let Some(chain) = head.chains().iter().find(|it| it.generations == generations) else { return Ok(false) };
+            let is_end = chain.ends.iter().flatten().any(|end| end == id);
+            if !is_end && overlay.get(Space::Meta, &chain.key(&prefix, id))?.is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Removes the `changed` elements from one chain.
@@ -287,7 +319,8 @@ impl Replica {
 pub(super) fn implied_by(prefix: &[u8], object: &Object) -> Vec<(Vec<u8>, Vec<u8>)> {
     let (mut arena, mut headers) = (Arena::default(), BTreeMap::<Vec<u8>, Vec<Chain>>::new());
     let mut entries = Vec::from_iter(object.rows.iter().filter_map(|(path, row)| {
-        let (indexed, (section, id)) = (Indexed::of(row, object)?, Section::split(&path.member)?);
+        let (section, id) = Section::split(&path.member)?;
+        let indexed = Indexed::of(&section, row, object)?;
         let prefix = index_prefix(prefix, &section);
         let chains = headers.entry(section_start(&prefix, LIST_HEADER)).or_default();
         let (key, value) = add(&mut arena, chains, &prefix, id, indexed, &codec::encode(row));

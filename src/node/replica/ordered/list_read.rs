@@ -122,8 +122,8 @@ impl Replica {
         }
         for id in changed {
             if let Some((_, row)) = self.element(overlay, prefix, &id, None, stretch, rules)? {
-                (length, digest) =
-                    (length + 1, digest ^ Indexed::of(&row, &rules.known).map_or(0, |indexed| indexed.hash));
+                let hash = Indexed::of(section, &row, &rules.known).and_then(|indexed| indexed.hash);
+                (length, digest) = (length + 1, digest ^ hash.unwrap_or(0));
                 entries.extend(stretch.contains(&id, None).then_some(ListEntry { id, value: Bytes::new() }));
             }
         }
@@ -154,7 +154,8 @@ impl Replica {
         Ok(row
             .filter(|row| {
                 stretch.expired.is_empty() && rules.rows.is_empty()
-                    || Indexed::of(row, rules).is_some_and(|it| is_live(&it.generations, stretch))
+                    || Indexed::of(&stretch.part.section, row, rules)
+                        .is_some_and(|it| is_live(&it.generations, stretch))
             })
             .map(|row| (path, row)))
     }

@@ -38,9 +38,8 @@ impl DataType for GroupOp {
         let write = Needs { access, placement: Placement::FromPreRead, ..Needs::write(ROWS, PreRead::Conditional) };
         match self.action {
             _ if access == Access::Read => Needs::read(ROWS),
-            Action::Read { .. } | Action::Reread { .. } | Action::Claim { .. } | Action::AutoClaim { .. } => {
-                write.with(Handling::HandsOut)
-            }
+            // Any other delivery leaves its entries pending, so its reply is not their only record.
+            Action::Read { no_ack: true, .. } => write.with(Handling::HandsOut),
             _ => write.with(Handling::KeepsTimestamp),
         }
     }

@@ -121,9 +121,10 @@ fn extend(stretch: &Stretch, replies: &mut [OwnerReply], hinted: &[Delta]) -> Op
     let (mut changes, mut ends) =
         (hinted_changes(&stretch.part.section, hinted), SmallVec::from_buf([base.end.clone()]));
     for ((rows, context), outline) in replies.iter_mut().zip(&outlines) {
+        let is_same = outline.digest == base.digest && !stretch.part.section.indexes_only_names();
         let own = match &outline.changes {
             Some(own) if are_changes_complete => &own[..],
-            _ if outline.digest == base.digest || known.covers(context) => &[],
+            _ if is_same || known.covers(context) => &[],
             _ => {
                 ends.push(outline.end.clone());
                 continue;

@@ -25,7 +25,7 @@ MULTI           1         9      0        6          140
 EVAL            1         9      0        3          120
 XADD            1         9      1       12          140
 XRANGE          1         2      1        0          130
-XREADGROUP      1         9      9       30          380
+XREADGROUP      1         9      3       15          280
 ";
 
 /// The number of clients whose commands share a batch.
@@ -167,13 +167,15 @@ fn measure_row(cluster: &mut Cluster, name: &str, budgets: [usize; 5]) -> [(&'st
         "MULTI" => 3,
         _ => 1,
     };
+    // Only the first owner reads a range of a stream, which adds a forward and its reply.
+    let forwarding = if name == "XRANGE" { 2 } else { 0 };
     [
         ("requests", alone.requests, requests),
         ("messages", alone.messages, messages),
         ("reads", alone.reads, reads),
         ("records", alone.records, records),
         ("allocations", alone.allocations, allocations),
-        ("messages_at_second", at_second.messages, messages),
+        ("messages_at_second", at_second.messages, messages + forwarding),
         ("messages_of_50", batch.messages, alone.messages * (BATCH * tickets).div_ceil(WRITES_MAX.into())),
         ("allocations_in_50", batch.allocations.div_ceil(BATCH), allocations),
     ]
