@@ -119,13 +119,14 @@ impl Call {
         let doublings = self.rounds.saturating_sub(1).min(12);
         let mut left = ROUND_ENTRIES_MAX.min((self.query.count - self.keys.len() as u32) << doublings);
         let (listed, mut questions) = (LISTED_MIN.max(left / self.waiting.len() as u32), BTreeMap::new());
+        let mut share = self.promote_listing(left);
         while left > 0
             && let Some(task) = self.waiting.pop_front()
         {
-            let limit = match task.backlog {
+            let limit = match task.backlog.saturating_add(std::mem::take(&mut share)) {
                 _ if self.rounds == 0 => 0,
                 0 => listed.min(left),
-                backlog => backlog.min(u64::from(left)) as u32,
+                wanted => wanted.min(u64::from(left)) as u32,
             };
             let position = match task.reset.clone() {
                 Some(seen) => Some(Position { seen, unlisted: Some(0) }),
@@ -137,6 +138,26 @@ impl Call {
         }
         self.rounds += 1;
         Some(Arc::new(Round { questions, timeout_us: self.query.timeout_us / 2 }))
+    }
+
+    /// Moves one listing ahead of the logs, so that new changes cannot starve it. Returns the number of keys that it may
+    /// list after its own backlog, in a round of `entries`.
+    fn promote_listing(&mut self, entries: u32) -> u64 {
+        let (entries, backlog) = (u64::from(entries), self.waiting.iter().map(|task| task.backlog).sum::<u64>());
+        let missing = u64::from(self.query.count) - self.keys.len() as u64;
+        let share = (missing.min(entries) / 4).max(u64::from(backlog < entries));
+        if backlog == 0 || share == 0 {
+            return 0;
+        }
+        let can_list =
+            |task: &Task| task.backlog < entries && (task.reset.is_some() || self.is_listing(task.partition));
+        let Some(index) = self.waiting.iter().position(can_list) else { return 0 };
+        self.waiting.make_contiguous()[..=index].rotate_right(1);
+        share
+    }
+
+    fn is_listing(&self, partition: Partition) -> bool {
+        self.cursor.positions.get(&partition).is_some_and(|position| position.unlisted.is_some())
     }
 
     /// Accepts the lanes' replies to the last round. A partition without an answer keeps its position.
@@ -180,7 +201,7 @@ impl Call {
                     self.key_bytes += key.len();
                     self.keys.insert(key);
                 }
-                if backlog > 0 || self.cursor.positions.get(&partition).is_some_and(|it| it.unlisted.is_some()) {
+                if backlog > 0 || self.is_listing(partition) {
                     self.waiting.push_back(Task { partition, backlog, reset: None });
                 }
             }

@@ -85,9 +85,11 @@ impl Shard {
         if bug == InjectedBug::PartialPagesPassed && limit > 0 {
             seen.join(&ready);
         }
+        let spare = dots.iter().fold(limit, |left, interval| left - interval.count() as u32);
         // This replica has all dots of the cursor, so each key that its rows lack is absent or has a dot that is yet to come.
-        if let Some(hash) = unlisted.filter(|_| dots.is_empty() && limit > 0) {
-            let scan = ScanRequest { partition, after: hash.checked_sub(1), limit, timeout_us: 0, majority: false };
+        if let Some(hash) = unlisted.filter(|_| spare > 0) {
+            let scan =
+                ScanRequest { partition, after: hash.checked_sub(1), limit: spare, timeout_us: 0, majority: false };
             let scan = scan.in_namespace(question.namespace).in_mode(ScanMode::Short, 0);
             let Ok(told) = self.serve_scan_page(now, &scan, overlay)? else { return Ok(Answer::Declined) };
             unlisted = told.page.next.and_then(|last| last.checked_add(1));

@@ -126,6 +126,21 @@ fn a_write_behind_a_running_listing_is_listed() {
 }
 
 #[test]
+fn a_listing_ends_although_new_changes_fill_half_of_each_page() {
+    for partitions in [1, 8] {
+        let (cluster, mut consumer) = (&mut Cluster::of(&["z"; 3], partitions), Consumer::new("0"));
+        cluster.nodes.iter_mut().for_each(|(_, shard, _)| shard.retain_log(HOUR_US));
+        let expected = fill(cluster, 20, "v");
+        assert!((0..40).any(|_| {
+            fill(cluster, 2, "v");
+            cluster.wait(4);
+            consumer.page(cluster).unwrap().caught_up
+        }));
+        assert_eq!(consumer.mirror, expected);
+    }
+}
+
+#[test]
 fn a_minority_lists_nothing_until_a_quorum_read_includes_its_writes() {
     detects(InjectedBug::MinorityDotsListed, |cluster| {
         let mut consumer = Consumer::from_now(cluster);
