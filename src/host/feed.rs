@@ -1,5 +1,6 @@
 //! Runs a call of the change feed for any frontend.
 
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use super::access::Caller;
@@ -16,6 +17,41 @@ use crate::wire::feed::{BLOCK_MS_MAX, Changes, POLL_MS, Query};
 pub(crate) const COMMAND: &str = "tw.changes";
 /// The longest time for which a waiting call withholds a cursor that has moved. It is well below the shortest `feed.retain`.
 const WITHHELD_US_MAX: u64 = 4_000_000;
+/// The estimated memory of a decoded cursor, with its copies in questions and answers, per byte of its text.
+const MEMORY_PER_CURSOR_BYTE: usize = 32;
+
+/// The memory budget for the decoded cursors of all frontends of a node.
+pub(crate) struct CursorMemory {
+    limit: usize,
+    used: AtomicUsize,
+}
+
+impl CursorMemory {
+    pub fn new(limit: usize) -> Self {
+        Self { limit, used: AtomicUsize::new(0) }
+    }
+
+    /// Admits a cursor if the others are below the limit, so that a cursor of any valid size can be served.
+    fn charge(&self, cursor: &str) -> Result<CursorCharge<'_>, RequestError> {
+        let bytes = cursor.len() * MEMORY_PER_CURSOR_BYTE;
+        match self.used.fetch_update(Relaxed, Relaxed, |used| (used < self.limit).then_some(used + bytes)) {
+            Ok(_) => Ok(CursorCharge { memory: self, bytes }),
+            Err(_) => Err(RequestError::Overloaded("the memory for feed cursors is exhausted (setting memory)".into())),
+        }
+    }
+}
+
+/// The part of the budget that one call holds. Dropping it releases the memory.
+struct CursorCharge<'a> {
+    memory: &'a CursorMemory,
+    bytes: usize,
+}
+
+impl Drop for CursorCharge<'_> {
+    fn drop(&mut self) {
+        self.memory.used.fetch_sub(self.bytes, Relaxed);
+    }
+}
 
 /// Returns the new end of a wait. If the call fails, the log must still reach back to the cursor that the consumer has.
 fn wait_end_us(until_us: u64, now_us: u64, has_moved: bool) -> u64 {
@@ -56,6 +92,7 @@ pub(crate) async fn changes(
 
 /// Runs the rounds of one call. Owners that have just started or met decline until they have exchanged reports.
 async fn read(node: &dyn Member, query: &Query) -> Result<Changes, RequestError> {
+    let _charge = node.cursor_memory().map(|memory| memory.charge(&query.cursor)).transpose()?;
     let began_us = clock::mono_us();
     let elapsed_us = || clock::mono_us().saturating_sub(began_us);
     loop {
@@ -77,6 +114,16 @@ async fn read(node: &dyn Member, query: &Query) -> Result<Changes, RequestError>
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cursor_is_refused_while_others_exhaust_the_budget() {
+        let memory = CursorMemory::new(4 * MEMORY_PER_CURSOR_BYTE);
+        let (_small, large) = (memory.charge("abc").unwrap(), memory.charge("beyond the limit").unwrap());
+        assert!(matches!(memory.charge("a"), Err(RequestError::Overloaded(_))));
+        drop(large);
+        assert!(memory.charge("a").is_ok());
+        assert_eq!(memory.used.load(Relaxed), 3 * MEMORY_PER_CURSOR_BYTE);
+    }
 
     #[test]
     fn a_wait_ends_soon_after_the_first_move_of_its_cursor() {

@@ -6,6 +6,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use super::call::Part;
+use super::feed::CursorMemory;
 use super::reply::{AwaitedReply, HungUp, Reply};
 use super::telemetry::{Promise, note_consistency, scoped_reply};
 use super::wakeups::{Place, Wakeups};
@@ -48,6 +49,11 @@ pub(crate) trait Member: Send + Sync {
 
     /// Passes a round of the change feed to every lane, and returns their replies.
     fn feed(&self, round: Arc<Round>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>>;
+
+    /// Returns the budget for the cursors of the change feed. A simulated node has none.
+    fn cursor_memory(&self) -> Option<&CursorMemory> {
+        None
+    }
 
     fn health(&self) -> &HealthBoard;
 

@@ -10,6 +10,7 @@ use crate::data::consistency::Level;
 use crate::data::op::{Request, RequestError, Response, ScanPage};
 use crate::data::terms::Terms;
 use crate::host::call::Part;
+use crate::host::feed::CursorMemory;
 use crate::host::member::Member;
 use crate::host::reply::Reply;
 use crate::host::wakeups::{Place, Wakeups};
@@ -54,6 +55,10 @@ impl Member for Handle {
 
     fn feed(&self, round: Arc<Round>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>> {
         Box::pin(self.feed_lanes(round))
+    }
+
+    fn cursor_memory(&self) -> Option<&CursorMemory> {
+        Some(&self.inner.cursor_memory)
     }
 
     fn health(&self) -> &HealthBoard {

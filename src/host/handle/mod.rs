@@ -29,6 +29,7 @@ use crate::data::op::{Key, KeyLocation, Op, Request, RequestError, Response, Sca
 use crate::data::terms::Terms;
 use crate::host::access::Access;
 use crate::host::control::ControlPort;
+use crate::host::feed::CursorMemory;
 use crate::host::inbox::{Arrival, LaneSender};
 use crate::host::peers::layouts::OUTVOTED_TEXT;
 use crate::host::reply::{HungUp, Reply, ReplyTo, Requester, ScanReplyTo};
@@ -126,6 +127,7 @@ struct Inner {
     wakeups: Arc<Wakeups>,
     interpreters: Vec<Arc<interpreters::InterpreterSlot>>,
     flush_barrier: Barrier,
+    cursor_memory: CursorMemory,
     health: HealthBoard,
     proxy: proxy::Proxy,
     probes: probes::Probes,
@@ -172,6 +174,7 @@ impl Handle {
             interests: interest::Interests::default(),
             wakeups: Arc::new(wakeups),
             flush_barrier: Barrier::default(),
+            cursor_memory: CursorMemory::new(waiting_bytes_max),
             health: HealthBoard::default(),
             proxy: proxy::Proxy::new(),
             probes: probes::Probes::default(),
