@@ -8,6 +8,7 @@ use super::Cluster;
 use crate::data::consistency::Consistency;
 use crate::data::list::End;
 use crate::data::op::{DeadlineCondition, Op, Reply, Request, RequestError};
+use crate::data::path::Path;
 use crate::data::section::Section;
 use crate::data::stream::{self, Entry, Head, Info, Keep, NewId, Span, StreamError, StreamId, StreamOp, Trim};
 use crate::data::terms::Terms;
@@ -252,6 +253,39 @@ fn pages_of_large_entries_cover_the_stream() {
     assert_eq!(pages, [ids(1..=2), ids(3..=4), ids(5..=5)]);
 }
 
+/// Runs `op` at an isolated node 0, brings the row at `path` to node 1 by read repair, and returns the retry.
+fn repair_first_attempt(cluster: &mut Cluster, op: StreamOp, path: &Path) -> Request {
+    cluster.isolate(Some(0));
+    let first = cluster.request("k", op.into_op(), Consistency::ONE);
+    cluster.call(0, first.clone(), Terms::default()).0.result.unwrap();
+    let key = first.key.clone();
+    let rows = cluster.with_replica(0, |replica, overlay| replica.rows_at(overlay, &key, [path]).unwrap());
+    let body = Body::Repair { ticket: None, key, rows, entries: Vec::new(), note: None, sync: false };
+    let message = PeerMessage { partition: cluster.view.partition_of(b"k"), body }.into();
+    let (from, epoch) = (cluster.nodes[2].0, cluster.nodes[2].1.epoch());
+    cluster.deliver(1, Event::Peer(Received { from, epoch, arrived_us: 0, message }));
+    Request { fresh: false, consistency: Consistency::default(), ..first }
+}
+
+#[test]
+fn a_retry_keeps_the_explicit_id_of_its_repaired_entry_behind_a_later_one() {
+    for new in [NewId::Exact(id(10)), NewId::InMs(10)] {
+        for (most, kept) in [(None, 1..=11), (Some(3), 9..=11), (Some(1), 10..=11)] {
+            let cluster = &mut Cluster { remember: true, ..Cluster::new() };
+            let op = add(new, most.map(|most| trim(Keep::MaxLen(most), false)));
+            run(cluster, 0, import(1..=9));
+            let retry = repair_first_attempt(cluster, op.clone(), &Section::ENTRIES.path(&id(10).to_bytes()));
+            run(cluster, 1, add_at(11));
+            assert_eq!(id_in(cluster.call(1, retry, Terms::default()).0.result.unwrap()), id(10));
+            assert_eq!(attempt(cluster, 1, op, &Terms::default()), Err(StreamError::IdTooSmall.into()));
+            cluster.heal();
+            assert_eq!(all(cluster, 0), ids(kept));
+            let head = of_stream_reply::<Option<Head>>(&run(cluster, 0, StreamOp::Head)).flatten();
+            assert_eq!(head, Some(Head { last_id: id(11), entries_added: 11, ..Head::default() }));
+        }
+    }
+}
+
 #[test]
 fn a_retry_builds_on_the_repaired_rows_of_the_attempt_that_it_supersedes() {
     let last_id = StreamId { ms: 9, seq: 1 };
@@ -262,16 +296,7 @@ fn a_retry_builds_on_the_repaired_rows_of_the_attempt_that_it_supersedes() {
         let (cluster, cap) = (&mut Cluster { remember: true, ..Cluster::new() }, trim(Keep::MaxLen(most), false));
         run(cluster, 0, import(1..=9));
         run(cluster, 0, StreamOp::Trim(cap));
-        cluster.isolate(Some(0));
-        let first = cluster.request("k", add(NewId::InMs(9), Some(cap)).into_op(), Consistency::ONE);
-        cluster.call(0, first.clone(), Terms::default()).0.result.unwrap();
-        let key = first.key.clone();
-        let rows = cluster.with_replica(0, |replica, overlay| replica.rows_at(overlay, &key, [&path]).unwrap());
-        let body = Body::Repair { ticket: None, key, rows, entries: Vec::new(), note: None, sync: false };
-        let message = PeerMessage { partition: cluster.view.partition_of(b"k"), body }.into();
-        let (from, epoch) = (cluster.nodes[2].0, cluster.nodes[2].1.epoch());
-        cluster.deliver(1, Event::Peer(Received { from, epoch, arrived_us: 0, message }));
-        let retry = Request { fresh: false, consistency: Consistency::default(), ..first };
+        let retry = repair_first_attempt(cluster, add(NewId::InMs(9), Some(cap)), &path);
         assert_eq!(id_in(cluster.call(1, retry, Terms::default()).0.result.unwrap()), last_id);
         cluster.heal();
         assert_eq!(all(cluster, 0), kept);

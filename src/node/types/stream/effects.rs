@@ -9,10 +9,11 @@ use super::walk::{Listed, Query, Read, Steps};
 use crate::data::collect::CollectTree;
 use crate::data::failure::{Failure, Invalid};
 use crate::data::id::Incarnation;
+use crate::data::mutation::Effect;
 use crate::data::object::Object;
 use crate::data::op::{Reply, RequestError};
 use crate::data::provenance::OperationTag;
-use crate::data::row::{Put, Row};
+use crate::data::row::{Put, Register, Row};
 use crate::data::section::Section;
 use crate::data::stream::{self, Entry, Head, Info, Keep, StreamError, StreamId, StreamOp, Trim};
 use crate::node::injected_bugs::InjectedBug;
@@ -27,7 +28,7 @@ impl Steps for StreamOp {
     }
 
     fn reply(&self, lists: &[Listed], &Found { object, wall_ms, .. }: &Found) -> Reply {
-        let Selected { main, oldest, groups } = select(self, lists).expect("all queries have run");
+        let Selected { main, oldest, groups, .. } = select(self, lists).expect("all queries have run");
         let pairs = || {
             let mut pairs = Vec::with_capacity(main.names.len());
             for name in &main.names {
@@ -51,7 +52,7 @@ impl Steps for StreamOp {
     }
 
     fn write(&self, lists: &[Listed], out: &mut Mutations, facts: &Facts) -> Result<Reply, RequestError> {
-        let Selected { main, oldest, .. } = select(self, lists).expect("all queries have run");
+        let Selected { main, oldest, taken, .. } = select(self, lists).expect("all queries have run");
         let Facts { object, wall_ms, planted, .. } = *facts;
         let marked = facts.op_id.filter(|op_id| object.winner(OperationTag::of(*op_id)).is_some());
         let former = marked.and_then(|op_id| superseded_head(self, OperationTag::of(op_id), main, object));
@@ -61,8 +62,9 @@ impl Steps for StreamOp {
             stream::values(object, &Section::ENTRIES, last, wall_ms)
                 .all(|value| value.written().provenance.is_some_and(|it| it.written_ms > op_id.wall_ms()))
         });
+        let own = facts.op_id.and_then(|op_id| own_entry(OperationTag::of(op_id), taken, object));
         let is_capped = matches!(self, Self::Add { trim: Some(Trim { keep: Keep::MaxLen(2..), .. }), .. });
-        let oldest = &oldest[..oldest.len().saturating_sub(usize::from(is_capped && may_count_own))];
+        let oldest = &oldest[..oldest.len().saturating_sub(usize::from(is_capped && (may_count_own || own.is_some())))];
         let mut head = stored.unwrap_or_default();
         let exists = |id: &StreamId| Entry::all_at(object, *id, wall_ms).next().is_some();
         let reaches_end = oldest.last() >= main.names.first();
@@ -76,7 +78,19 @@ impl Steps for StreamOp {
             Self::Add { id, fields, trim, .. } => {
                 let is_tagged =
                     out.mint.incarnation != Incarnation::SERIAL && planted != InjectedBug::StreamIdsUntagged;
-                let id = id.after(head.last_id, wall_ms, is_tagged.then(|| out.mint.peek()))?;
+                let id = match (id.after(head.last_id, wall_ms, is_tagged.then(|| out.mint.peek())), own) {
+                    (Err(_), Some((id, value))) => {
+                        let name = id.to_bytes();
+                        rewrite(out, facts, &name, value);
+                        if let Some(trim) = trim {
+                            // The later entries have followed this operation, so its trim leaves them.
+                            let gone = in_steps(trim, false);
+                            remove(out, facts, &gone[..gone.partition_point(|it| *it < name)], None);
+                        }
+                        return Ok(Reply::Value(Some(id.to_string().into())));
+                    }
+                    (new, _) => new?,
+                };
                 (head.last_id, head.entries_added) = (id, head.entries_added.saturating_add(1));
                 let drops_new = |trim: Trim| match trim.keep {
                     Keep::MaxLen(most) => most == 0,
@@ -172,6 +186,22 @@ fn superseded_head(op: &StreamOp, tag: OperationTag, last: &Listed, object: &Obj
     }
     // The new entry may take the ID and the ordinal number of the superseded one.
     Some(Head { last_id: head.last_id.predecessor()?, entries_added: head.entries_added.saturating_sub(1), ..head })
+}
+
+/// Returns the entry among `names` that an earlier attempt of the operation has added.
+fn own_entry<'a>(tag: OperationTag, names: &[Bytes], object: &'a Object) -> Option<(StreamId, &'a Register)> {
+    names.iter().find_map(|name| {
+        let Row::Field(values) = object.rows.get(&Section::ENTRIES.path(name))? else { return None };
+        let own = values.iter().find(|value| value.written().provenance.is_some_and(|it| it.operation == Some(tag)));
+        StreamId::from_bytes(name).zip(own)
+    })
+}
+
+/// Writes an entry again as part of this attempt, and leaves any other entry with its ID.
+fn rewrite(out: &mut Mutations, facts: &Facts, name: &[u8], value: &Register) {
+    let (stamp, life) = (out.mint.stamp, generation_for_addition(out, facts, None));
+    let put = value.payload.clone().map(|payload| Put::Field { stamp, life, payload });
+    out.push(vec![Effect { path: Section::ENTRIES.path(name), removes: vec![value.dot], put }]);
 }
 
 fn put(out: &mut Mutations, facts: &Facts, section: &Section, rows: impl IntoIterator<Item = (Bytes, Bytes)>) {

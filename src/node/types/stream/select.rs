@@ -7,10 +7,12 @@ use bytes::Bytes;
 use super::walk::{Listed, Query, Values};
 use crate::data::list::End;
 use crate::data::section::Section;
-use crate::data::stream::{Keep, StreamId, StreamOp, Trim};
+use crate::data::stream::{Keep, NewId, Span, StreamId, StreamOp, Trim};
 
 /// An approximate trim removes a multiple of this many entries.
 pub(super) const TRIM_STEP: u64 = 100;
+/// A retry with the ID `ms-*` looks for its entry among this many of that millisecond.
+const TAKEN_MAX: u64 = 1_024;
 
 /// A result, or the query that must run first.
 type OrQuery<T> = Result<T, Box<Query>>;
@@ -31,6 +33,8 @@ pub(super) struct Selected<'a> {
     /// The entries that a trim may remove, or the first entry for `XINFO`.
     pub oldest: &'a [Bytes],
     pub groups: u64,
+    /// The entries among which an addition finds its earlier attempt, if its ID is too small by now.
+    pub taken: &'a [Bytes],
 }
 
 pub(super) fn select<'a>(op: &StreamOp, lists: &'a [Listed]) -> OrQuery<Selected<'a>> {
@@ -51,7 +55,7 @@ pub(super) fn select<'a>(op: &StreamOp, lists: &'a [Listed]) -> OrQuery<Selected
                 let main = results.of(Query::last_entry)?;
                 expected = (main.length + added).saturating_sub(most) / TRIM_STEP * TRIM_STEP;
                 if expected == 0 || !main.is_exact {
-                    return Ok(Selected { main, oldest, groups });
+                    return Ok(Selected { main, oldest, groups, taken: taken(op, main, results)? });
                 }
             }
             oldest = surplus(*trim, added, expected, results)?;
@@ -68,7 +72,23 @@ pub(super) fn select<'a>(op: &StreamOp, lists: &'a [Listed]) -> OrQuery<Selected
         }
         _ => results.of(Query::last_entry)?,
     };
-    Ok(Selected { main, oldest, groups })
+    Ok(Selected { main, oldest, groups, taken: taken(op, main, results)? })
+}
+
+/// Only an addition that can get no new ID runs a query after that of the `last` entry.
+fn taken<'a>(op: &StreamOp, last: &'a Listed, results: &mut Results<'a>) -> OrQuery<&'a [Bytes]> {
+    let (low, high) = match *op {
+        StreamOp::Add { id: NewId::Exact(id), .. } => (id, id),
+        StreamOp::Add { id: NewId::InMs(ms), .. } => (StreamId { ms, seq: 0 }, StreamId { ms, seq: u64::MAX }),
+        _ => return Ok(&[]),
+    };
+    if last.names.first().and_then(|name| StreamId::from_bytes(name)) <= Some(high) {
+        return Ok(&last.names);
+    }
+    let span = Span { low, high, from: End::Right, count: TAKEN_MAX };
+    let (after, until) = span.bounds();
+    let query = Query { after, until, values: Values::Page, ..Query::first(Section::ENTRIES, span.from, span.count) };
+    Ok(&results.of(|| query)?.names)
 }
 
 fn with_entries(ids: impl Iterator<Item = StreamId>) -> Query {
