@@ -317,3 +317,18 @@ fn a_removal_that_has_run_twice_does_not_outlast_a_deletion() {
         cluster.each_owner_answers(&Op::Exists, &Reply::Bool(false));
     }
 }
+
+#[test]
+fn a_removal_that_is_concurrent_with_a_deletion_brings_back_no_entry() {
+    for removal in [StreamOp::Delete { ids: ids(1..=1) }, StreamOp::Trim(trim(Keep::MaxLen(0), false))] {
+        let cluster = &mut Cluster::new();
+        run(cluster, 0, import(1..=2));
+        cluster.isolate(Some(1));
+        run(cluster, 1, removal);
+        assert_eq!(cluster.run(0, "k", Op::Delete), Reply::Bool(true));
+        cluster.heal();
+        assert!(all(cluster, 0).is_empty());
+        cluster.run(0, "k", Op::Delete);
+        cluster.each_owner_answers(&Op::Exists, &Reply::Bool(false));
+    }
+}
