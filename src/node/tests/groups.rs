@@ -332,6 +332,28 @@ fn a_group_expires_with_its_stream() {
 }
 
 #[test]
+fn entries_that_were_passed_as_expired_are_delivered_if_a_concurrent_persist_wins() {
+    let expire = |at_ms| Op::SetDeadline { at_ms, condition: DeadlineCondition::Always };
+    for persists in [true, false] {
+        let cluster = &mut Cluster::new();
+        fill(cluster, 1..=30);
+        let at_ms = cluster.now.wall_ms + 8_000;
+        cluster.run(0, "k", expire(Some(at_ms)));
+        cluster.isolate(Some(1));
+        if persists {
+            cluster.run(1, "k", expire(None));
+        }
+        cluster.wait(6);
+        add(cluster, 0, 31);
+        run(cluster, 0, Action::Create { start: Some(id(0)), entries_read: None, makes_stream: false });
+        assert_eq!(drain(cluster, 0), [31]);
+        cluster.heal();
+        let all = Vec::from_iter((0..3).flat_map(|node| delivered(run(cluster, node, read(20)))));
+        assert_eq!(all, if persists { Vec::from_iter(1..=30_u64) } else { Vec::new() });
+    }
+}
+
+#[test]
 fn a_long_name_and_another_type_are_refused() {
     let mut cluster = Cluster::new();
     cluster.run(0, "k", super::put("v"));

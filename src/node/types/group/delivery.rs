@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::rows::{Group, Page, PendingRow};
+use super::rows::{ExpiredRange, Group, Page, PendingRow};
 use super::task::{Next, Task, Wanted};
 use crate::data::context::{Context, Interval};
 use crate::data::id::Dot;
@@ -31,6 +31,7 @@ pub(super) struct Delivery {
     passed: Context,
     /// The superseded entries. They stay new, because a later marker can make one of them count again.
     superseded: Context,
+    expired: Vec<ExpiredRange>,
     /// The number of other entries that the owners have examined.
     examined: u64,
     listings: u8,
@@ -77,12 +78,15 @@ impl Delivery {
             let (Some(id), Row::Field(values)) = (id, row) else { continue };
             for value in values.iter().filter(|value| cursor.is_new(value.dot, id) && report.reaches(value.dot)) {
                 let is_applied = report.seen.contains(value.dot);
-                if page.object.is_superseded(value.written()) {
+                let Some(generation) = page.object.generation_of_entry(value.written()) else {
                     self.superseded.insert(value.dot);
                     self.examined = self.examined.saturating_sub(1);
-                } else if page.object.shows(value.written(), None, page.wall_ms)
-                    && (is_applied || intervals < INTERVALS_MAX)
-                {
+                    continue;
+                };
+                if !page.object.is_alive(generation, None, page.wall_ms) {
+                    let Dot { incarnation, counter } = value.dot;
+                    ExpiredRange { generation, incarnation, first: counter, last: counter }.add_to(&mut self.expired);
+                } else if is_applied || intervals < INTERVALS_MAX {
                     intervals += usize::from(!is_applied);
                     found.push((value.dot, id, value.payload.clone()));
                 }
@@ -168,6 +172,7 @@ impl Task {
     }
 
     fn move_cursor(&mut self, mut group: Group, report: &Report) {
+        self.delivery.expired.iter().for_each(|range| range.add_to(&mut group.expired));
         let dots = &mut group.cursor.dots;
         self.delivery.superseded.missing(&self.delivery.passed).for_each(|interval| dots.insert_interval(interval));
         if dots.intervals().count() > KEPT_INTERVALS {

@@ -8,19 +8,43 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 use crate::data::clock::Stamp;
-use crate::data::context::Interval;
+use crate::data::context::{Context, Interval};
 use crate::data::id::{Dot, Incarnation, mix64};
 use crate::data::mutation::Effect;
 use crate::data::object::Object;
 use crate::data::op::Reply;
 use crate::data::path::Path;
-use crate::data::row::{Put, Register};
+use crate::data::row::{Generation, Put, Register};
 use crate::data::section::Section;
 use crate::data::stream::{self, StreamId};
 use crate::node::types::generation::generation_for_addition;
 use crate::node::types::{Facts, Mutations};
 use crate::wire::carriers::group::Cursor;
 use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
+
+/// A group remembers this many ranges of expired entries, and then forgets the oldest.
+const EXPIRED_MAX: usize = 64;
+
+/// The dots of one writer's entries in an expired TTL generation.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct ExpiredRange {
+    pub generation: Generation,
+    pub incarnation: Incarnation,
+    pub first: u64,
+    pub last: u64,
+}
+
+impl ExpiredRange {
+    pub fn add_to(self, all: &mut Vec<Self>) {
+        match all.iter_mut().find(|it| it.generation == self.generation && it.incarnation == self.incarnation) {
+            Some(it) => (it.first, it.last) = (it.first.min(self.first), it.last.max(self.last)),
+            None => all.push(self),
+        }
+        if all.len() > EXPIRED_MAX {
+            all.remove(0);
+        }
+    }
+}
 
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Group {
@@ -31,12 +55,42 @@ pub(crate) struct Group {
     pub entries_read: Option<u64>,
     /// No delivery has left a pending entry above this ID. Unlike `last_delivered`, it never falls.
     pub highest: StreamId,
+    /// The entries that the cursor has passed as expired. If there are any, they follow the other fields in the row.
+    #[serde(skip)]
+    pub expired: Vec<ExpiredRange>,
 }
 
 impl Group {
+    pub fn decode(value: &[u8]) -> Option<Self> {
+        decode::<Self>(value)
+            .or_else(|| decode::<(Self, Vec<ExpiredRange>)>(value).map(|(group, expired)| Self { expired, ..group }))
+    }
+
+    fn encode(&self) -> Bytes {
+        if self.expired.is_empty() { codec::encode_v7(self) } else { codec::encode_v7(&(self, &self.expired)) }
+    }
+
+    /// Makes the entries new again whose expiry a concurrent `EXPIRE` or `PERSIST` has replaced. That is a new placement,
+    /// so that neither a request in flight nor an older value of the row passes them again.
+    fn revived(mut self, object: &Object, wall_ms: u64) -> Self {
+        for range in std::mem::take(&mut self.expired) {
+            let ExpiredRange { generation, incarnation, first, last } = range;
+            // A read may leave out an expiry row that has passed.
+            if object.expiry(generation).is_none() || !object.is_alive(generation, None, wall_ms) {
+                self.expired.push(range);
+                continue;
+            }
+            let (mut live, passed) = (Context::default(), std::mem::take(&mut self.cursor.dots));
+            live.insert_interval(Interval { incarnation, first, last });
+            live.missing(&passed).for_each(|interval| self.cursor.dots.insert_interval(interval));
+            self.placed = self.placed.wrapping_add(mix64(incarnation.0 ^ first));
+        }
+        self
+    }
+
     /// Merges the concurrent values of a group's row.
     pub fn of<'a>(values: impl Iterator<Item = &'a Register>) -> Option<Self> {
-        Self::merged(values.filter_map(|value| decode(value.payload.as_deref()?)))
+        Self::merged(values.filter_map(|value| Self::decode(value.payload.as_deref()?)))
     }
 
     fn merged(values: impl Iterator<Item = Self>) -> Option<Self> {
@@ -57,6 +111,7 @@ impl Group {
         self.last_delivered = self.last_delivered.max(other.last_delivered);
         self.entries_read = self.entries_read.max(other.entries_read);
         self.highest = self.highest.max(other.highest);
+        other.expired.iter().for_each(|range| range.add_to(&mut self.expired));
     }
 
     /// Returns a new placement, to which an entry is new if it is new to either of two concurrent ones.
@@ -66,12 +121,14 @@ impl Group {
         let (last_delivered, entries_read) =
             (self.last_delivered, self.entries_read).min((other.last_delivered, other.entries_read));
         let (placed, highest) = (self.placed.wrapping_add(other.placed), self.highest.max(other.highest));
-        Self { placed, cursor: Cursor { dots, start }, last_delivered, entries_read, highest }
+        let mut expired = self.expired;
+        other.expired.iter().for_each(|range| range.add_to(&mut expired));
+        Self { placed, cursor: Cursor { dots, start }, last_delivered, entries_read, highest, expired }
     }
 
     /// Encodes the group as a new placement by the write with this timestamp.
     fn placed_by(self, stamp: Stamp) -> Bytes {
-        codec::encode_v7(&Self { placed: mix64(stamp.hlc.0 ^ mix64(stamp.incarnation.0)), ..self })
+        Self { placed: mix64(stamp.hlc.0 ^ mix64(stamp.incarnation.0)), ..self }.encode()
     }
 }
 
@@ -142,7 +199,7 @@ impl Decided {
         let (stamp, mut generation) = (out.mint.stamp, None);
         let group = self.group.iter().map(|(path, group)| match group.placed {
             0 => (path, group.clone().placed_by(stamp)),
-            _ => (path, codec::encode_v7(group)),
+            _ => (path, group.encode()),
         });
         for (path, payload) in self.changes.iter().filter_map(|(path, value)| Some((path, value.clone()?))).chain(group)
         {
@@ -172,6 +229,7 @@ impl Page<'_> {
 
     pub fn group(&self, name: &[u8]) -> Option<Group> {
         Group::of(stream::values(self.object, &Section::GROUPS, name, self.wall_ms))
+            .map(|group| group.revived(self.object, self.wall_ms))
     }
 }
 
@@ -186,7 +244,7 @@ mod tests {
     fn group(placed: u64, counters: &[u64]) -> Group {
         let cursor = Cursor { dots: counters.iter().copied().map(dot).collect(), start: StreamId { ms: 2, seq: 3 } };
         let (last_delivered, highest) = (StreamId { ms: 4, seq: 5 }, StreamId { ms: 7, seq: 8 });
-        Group { placed, cursor, last_delivered, entries_read: Some(6), highest }
+        Group { placed, cursor, last_delivered, entries_read: Some(6), highest, expired: Vec::new() }
     }
 
     #[test]
@@ -201,7 +259,11 @@ mod tests {
     #[test]
     fn the_rows_are_part_of_the_store_format() {
         let pending = PendingRow { consumer: "c".into(), delivered_ms: 2, deliveries: 3, entry: Some(dot(4)) };
-        assert_eq!(hex::encode(codec::encode_v7(&group(1, &[1, 3]))), "0701010901010903000203040501060708");
+        assert_eq!(hex::encode(group(1, &[1, 3]).encode()), "0701010901010903000203040501060708");
+        let expired = vec![ExpiredRange { generation: Generation(5), incarnation: Incarnation(9), first: 1, last: 3 }];
+        let extended = Group { expired, ..group(1, &[1, 3]) };
+        assert_eq!(hex::encode(extended.encode()), "07010109010109030002030405010607080105090103");
+        assert_eq!(Group::decode(&extended.encode()), Some(extended));
         assert_eq!(hex::encode(codec::encode_v7(&pending)), "0701630203010904");
         assert_eq!(hex::encode(codec::encode_v7(&ConsumerRow { seen_ms: 2, active_ms: Some(3) })), "07020103");
     }

@@ -182,6 +182,7 @@ impl Task {
             last_delivered: start.unwrap_or(head.unwrap_or_default().last_id),
             entries_read,
             highest: stored.unwrap_or_default().highest,
+            expired: Vec::new(),
         });
         // `$` needs the causal context, which the report of a lookup has.
         if start.is_none() { Next::Read(Wanted::Ids) } else { Next::Done(GroupReply::Count(1)) }

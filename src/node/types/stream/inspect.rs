@@ -33,7 +33,7 @@ pub(crate) fn describe(field: &[u8], value: &[u8]) -> Option<(&'static str, Byte
             )
         }
         None if section == Section::GROUPS => {
-            ("group", words(&[name]), format!("last delivered {}", decode::<Group>(value)?.last_delivered).into())
+            ("group", words(&[name]), format!("last delivered {}", Group::decode(value)?.last_delivered).into())
         }
         None => return None,
     })
