@@ -33,3 +33,5 @@ mod sample_cluster;
 mod serial_samples;
 #[cfg(feature = "rocks")]
 mod store;
+#[cfg(feature = "rocks")]
+mod stream_sample;
