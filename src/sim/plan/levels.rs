@@ -82,12 +82,25 @@ impl Plan {
     }
 
     pub(super) fn of_streams(self, draw: &mut Random) -> Self {
+        if draw.fork("hot").chance(250_000) {
+            return self.of_crowded_stream(draw);
+        }
         let mut plan = self.of_lists(draw).with_streams(draw);
         if plan.faults.is_empty() && draw.chance(500_000) {
             // Entries overtake each other on their way to the other owners.
             (plan.weather.delay_max_us, plan.rest_us, plan.clients, plan.keys) = (10_000, 2_000, 12, 1);
         }
         plan
+    }
+
+    /// Puts many clients on one stream, so that entries overtake each other, or two coordinators add in one millisecond.
+    fn of_crowded_stream(self, draw: &mut Random) -> Self {
+        let plan = Self { kinds: b"E", clients: 12, keys: 1, ..self.with_dense_faults(draw) };
+        if draw.chance(500_000) {
+            return Self { keys: 1, rest_us: 20_000, ..plan.with_lagging_replicas(draw) };
+        }
+        let weather = NetworkConditions { delay_max_us: 10_000, ..NetworkConditions::FAIR };
+        Self { faults: Vec::new(), weather, crash_at_turn_ppm: 0, hurt_us: 1_500_000, rest_us: 2_000, ..plan }
     }
 
     /// Switches to the workload of `sim::stream_load`.
@@ -97,6 +110,10 @@ impl Plan {
     }
 
     pub(super) fn of_feed(self, draw: &mut Random) -> Self {
+        if draw.fork("partitioned").chance(250_000) {
+            // The consumer has time to ask a minority for changes, and then to read them on the other side.
+            return Self { kinds: b"K", clients: 1, ..self.with_dense_faults(draw).of_partitions(draw) };
+        }
         let (hurt_us, kinds) = (self.hurt_us.min(8_000_000), *draw.pick(&[&b"K"[..], b"Kr", b"KW"]));
         Self { kinds, hurt_us, clients: 1, ..self.of_lists(draw) }
     }
