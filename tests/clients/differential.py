@@ -32,7 +32,7 @@ PICKS = {"SPOP": "SMEMBERS", "SRANDMEMBER": "SMEMBERS", "HRANDFIELD": "HGETALL",
 # The commands that return times, each with the difference that the time between the two servers' calls may cause.
 TIMES = {"TTL": 60, "EXPIRETIME": 60, "PTTL": 60_000, "PEXPIRETIME": 60_000}
 SUBSCRIPTIONS = {"SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "UNSUBSCRIBE", "PUNSUBSCRIBE", "SUNSUBSCRIBE"}
-NOT_IN_TRANSACTIONS = {*SCANS, *PICKS, *SUBSCRIPTIONS, "RANDOMKEY", "DBSIZE", "FLUSHDB", "FLUSHALL", "MSETNX"}
+NOT_IN_TRANSACTIONS = {*SCANS, *PICKS, *SUBSCRIPTIONS, "RANDOMKEY", "DBSIZE", "FLUSHDB", "FLUSHALL", "MSETNX", "XSETID"}
 # Redis checks these commands more strictly than Tidewater when it queues them in a transaction.
 CHECKED_LATER = {"PUBSUB", "ZRANK", "ZREVRANK", "XGROUP", "XINFO"}
 # The commands whose results Redis rounds to binary floats.
@@ -40,6 +40,8 @@ ROUNDED = {"INCRBYFLOAT", "HINCRBYFLOAT"}
 # If one of these commands leaves a watched key as it was, only one of the servers may count it as a write.
 IDLE_WRITES = {"SADD", "SMOVE", "SETBIT", "BITFIELD", "LTRIM"}
 IDLE_WRITES |= {"XGROUP", "XREADGROUP", "XACK", "XCLAIM", "XAUTOCLAIM"}
+# Redis 7.0 lacks this check of later versions. It comes after the checks of the arguments, and before all others.
+BELOW_DELETED = Reply("-", "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id")
 # These fields of `XINFO` describe Redis's storage, depend on the clock, or differ as the manual says.
 UNCOMPARED_FIELDS = {"radix-tree-keys", "radix-tree-nodes", "idle", "consumers", "entries-read", "lag"}
 # The manual lets `EXEC` return null although no watched key has changed. This share of the watches may end so.
@@ -93,6 +95,11 @@ def shape(reply: Reply) -> Reply:
     if isinstance(reply.value, tuple):
         return Reply(reply.kind, tuple(map(shape, reply.value)))
     return Reply(reply.kind, "...") if reply.kind in "$," and reply.value is not None else reply
+
+
+def stream_id(text: str) -> tuple[int, int]:
+    ms, _, sequence = text.partition("-")
+    return int(ms), int(sequence or 0)
 
 
 def comparable_fields(reply: Reply) -> Reply:
@@ -247,6 +254,8 @@ class Sequence:
             self.record(words)
             serial = "TW.WITH SERIAL yes WRITE all --".split()
             self.check(words, self.redis.call(*words), self.tidewater.call(*serial, *words))
+        elif name == "XSETID":
+            self.set_id(words)
         elif name in SCANS:
             self.record(words)
             self.check(words, scan_to_the_end(self.redis, words), scan_to_the_end(self.tidewater, words))
@@ -257,6 +266,17 @@ class Sequence:
                 # Redis counts an expired key until a command touches it. `SET ... EXAT 1` creates such a key.
                 self.redis.call("EXISTS", *grammar.ANY_KEY, *grammar.WORDS["hll"], *grammar.JUNK)
             self.both(words)
+
+    def set_id(self, words: list[str]) -> None:
+        """Compares an `XSETID`, and makes the check for `BELOW_DELETED` in Redis's place."""
+        self.record(words)
+        arguments_are_valid = self.redis.call("XSETID", "absent", *words[2:]).value == "ERR no such key"
+        if arguments_are_valid and not (info := self.redis.call("XINFO", "STREAM", words[1])).is_error:
+            deleted = info.value[info.value.index(Reply("$", "max-deleted-entry-id")) + 1].value
+            if stream_id(words[2]) < stream_id(deleted):
+                self.check(words, BELOW_DELETED, self.tidewater.call(*words))
+                return
+        self.check(words, self.redis.call(*words), self.tidewater.call(*words))
 
     def pick(self, words: list[str]) -> None:
         """Checks that a random pick has Redis's form and consists of existing entries."""

@@ -248,7 +248,7 @@ WAITS = {
 # The replies of these commands describe the server or the connection, so they differ by design.
 NOT_COMPARED = {
     *"ACL ASKING AUTH CLIENT CLUSTER COMMAND CONFIG HELLO INFO LOLWUT OBJECT QUIT READONLY READWRITE RESET".split(),
-    *"SLOWLOG TIME WAIT".split(),
+    *"ROLE SENTINEL SLOWLOG TIME WAIT".split(),
 }
 
 
