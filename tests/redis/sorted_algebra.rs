@@ -13,6 +13,8 @@ fn sorted_sets_and_sets_are_combined() {
         ("ZUNION 2 mix:a mix:set WEIGHTS 0 -2 AGGREGATE MIN WITHSCORES", "[w, -2, y, -2, x, 0, z, 0]"),
         ("ZINTER 2 mix:a mix:b AGGREGATE MAX WITHSCORES", "[y, 10, z, inf]"),
         ("ZINTER 2 mix:a mix:none", "[]"),
+        ("ZADD mix:zero 1 a -1 b", ":2"),
+        ("ZUNION 1 mix:zero WEIGHTS 0 WITHSCORES", "[a, 0, b, -0]"),
         ("ZDIFF 2 mix:a mix:set", "[x, z]"),
         ("ZINTERCARD 2 mix:a mix:b", ":2"),
         ("ZINTERCARD 2 mix:a mix:b LIMIT 1", ":1"),

@@ -71,8 +71,8 @@ impl Query {
                 ("AGGREGATE", [function, rest @ ..]) if combines_scores => {
                     query.aggregate = match word(function).as_str() {
                         "SUM" => sum,
-                        "MIN" => f64::min,
-                        "MAX" => f64::max,
+                        "MIN" => lower,
+                        "MAX" => higher,
                         _ => return Err(SYNTAX.into()),
                     };
                     rest
@@ -124,9 +124,25 @@ fn sum(one: f64, other: f64) -> f64 {
     zero_if_nan(one + other)
 }
 
+/// Keeps `old` on a tie, as Redis does. `f64::min` may return either of 0 and -0.
+fn lower(old: f64, new: f64) -> f64 {
+    if new < old { new } else { old }
+}
+
+fn higher(old: f64, new: f64) -> f64 {
+    if new > old { new } else { old }
+}
+
 /// Gives `inf - inf` and `inf * 0` the value 0, as Redis does.
 fn zero_if_nan(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
+}
+
+/// Sorts the members for a reply. A weight can produce the score -0, which Redis reports and a [`Position`] loses.
+fn ranked(scores: Scores) -> Vec<Scored> {
+    let mut members: Vec<Scored> = scores.into_iter().collect();
+    members.sort_by_cached_key(|(member, score)| Position::new(*score, member.clone()));
+    members
 }
 
 fn in_order(members: impl IntoIterator<Item = Scored>) -> Vec<Position> {
@@ -214,7 +230,7 @@ fn combine(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         Plan::Now(match query.map(|query| (query.evaluate(inputs), query.limit)) {
             Ok((result, 0)) if counts => Frame::unsigned(result.len() as u64),
             Ok((result, limit)) if counts => Frame::unsigned(limit.min(result.len() as u64)),
-            Ok((result, _)) => listing.frame(in_order(result).into_iter().map(Position::scored).collect()),
+            Ok((result, _)) => listing.frame(ranked(result)),
             Err(refusal) => Frame::Error(refusal),
         })
     }))
