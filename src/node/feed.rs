@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::data::context::Context;
 use crate::data::failure::{Failure, Feature, Invalid};
 use crate::data::id::{Namespace, Partition, hash64};
 use crate::data::op::{RequestError, ScanPage};
@@ -43,8 +42,8 @@ pub(super) type Answers = Vec<(Partition, Result<Answer, RequestError>)>;
 struct Task {
     partition: Partition,
     backlog: u64,
-    /// The dots from which the partition starts again. The cursor takes them with the first page of the listing.
-    reset: Option<Context>,
+    /// The position from which the partition starts again. The cursor takes it with the first page of the listing.
+    reset: Option<Position>,
 }
 
 pub(crate) struct Call {
@@ -129,7 +128,7 @@ impl Call {
                 wanted => wanted.min(u64::from(left)) as u32,
             };
             let position = match task.reset.clone() {
-                Some(seen) => Some(Position { seen, unlisted: Some(0) }),
+                Some(start) => Some(Position { unlisted: Some(0), ..start }),
                 None => self.cursor.positions.get(&task.partition).cloned(),
             };
             questions.insert(task.partition, Question { namespace: self.query.namespace, position, limit });
@@ -187,15 +186,17 @@ impl Call {
                 || self.rounds > 2 && self.keys.len() + keys.len() > self.query.count as usize;
         }
         match answer {
-            Answer::Reset(seen) if self.query.cursor == "$" => {
-                self.cursor.positions.insert(partition, Position { seen, unlisted: None });
+            Answer::Reset(start) if self.query.cursor == "$" => {
+                self.cursor.positions.insert(partition, start);
             }
-            Answer::Reset(seen) => self.waiting.push_back(Task { partition, backlog: 0, reset: Some(seen) }),
+            Answer::Reset(start) => self.waiting.push_back(Task { partition, backlog: 0, reset: Some(start) }),
             Answer::Page { position, keys, backlog } if !self.has_overflowed => {
                 if let Some(position) = position {
                     self.resets.extend(task.reset.map(|_| partition));
                     self.cursor.positions.insert(partition, position);
-                    self.cursor.first = partition.0 + 1;
+                    if self.rounds > 1 {
+                        self.cursor.first = partition.0 + 1;
+                    }
                 }
                 for key in keys {
                     self.key_bytes += key.len();

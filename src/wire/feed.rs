@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::data::context::Context;
-use crate::data::id::Namespace;
+use crate::data::id::{Namespace, StoreId};
 
 /// The most keys that one call may ask for.
 pub(crate) const COUNT_MAX: u32 = 10_000;
@@ -65,6 +65,9 @@ pub(crate) struct Position {
     pub seen: Context,
     /// The key hash at which the listing after a reset continues.
     pub unlisted: Option<u64>,
+    /// The stores that held the last serial dot of `seen`, in ascending order. Any other store may have given that dot to
+    /// another write.
+    pub stores: Vec<StoreId>,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -78,14 +81,15 @@ pub(crate) struct Question {
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum Answer {
-    /// `position` is `None` for a limit of 0. `backlog` counts the log entries that remain to be listed.
+    /// `position` is `None` for a limit of 0, unless its stores have changed. `backlog` counts the log entries that remain
+    /// to be listed.
     Page {
         position: Option<Position>,
         keys: Vec<Bytes>,
         backlog: u64,
     },
-    /// The owner's log cannot continue from the position. A majority of the owners hold these dots.
-    Reset(Context),
+    /// The owner's log cannot continue from the position. A majority of the owners hold the dots of this one.
+    Reset(Position),
     Declined,
 }
 

@@ -3,7 +3,7 @@
 use super::Shard;
 use crate::data::clock::Now;
 use crate::data::context::{Context, Interval};
-use crate::data::id::{NodeId, Partition};
+use crate::data::id::{Incarnation, NodeId, Partition, StoreId};
 use crate::data::op::ScanRequest;
 use crate::node::feed::ROUND_ENTRIES_MAX;
 use crate::node::injected_bugs::InjectedBug;
@@ -33,6 +33,25 @@ impl Shard {
         }
     }
 
+    /// Returns the holders' stores that have the last serial dot of `seen`: this one, those that have reported it, and those
+    /// in `known`.
+    fn serial_stores(&self, partition: Partition, seen: &Context, known: &[StoreId]) -> Vec<StoreId> {
+        let last = seen.greatest(Incarnation::SERIAL);
+        if last == 0 {
+            return Vec::new();
+        }
+        let mut stores = vec![self.options.store];
+        for node in self.view.holders(partition).filter(|node| *node != self.options.me) {
+            let store = self.fences.store_of(&self.view, node);
+            let report = self.background.repair.anti_entropy.seen_by(node, partition);
+            if known.contains(&store) || report.is_some_and(|it| it.greatest(Incarnation::SERIAL) >= last) {
+                stores.push(store);
+            }
+        }
+        stores.sort_unstable();
+        stores
+    }
+
     pub(super) fn list_changes(
         &mut self,
         now: Now,
@@ -45,8 +64,12 @@ impl Shard {
         let Some(majority) = self.majority_dots(partition, &state.seen) else { return Ok(Answer::Declined) };
         let (ready, bug) = (majority.intersection(&state.seen), self.options.planted);
         let lags = !ready.covers(&majority);
-        let reset = || if lags { Answer::Declined } else { Answer::Reset(ready.clone()) };
-        let Some(Position { mut seen, mut unlisted }) = question.position.clone() else { return Ok(reset()) };
+        let start =
+            || Position { seen: ready.clone(), unlisted: None, stores: self.serial_stores(partition, &ready, &[]) };
+        let reset = || if lags { Answer::Declined } else { Answer::Reset(start()) };
+        let Some(Position { mut seen, mut unlisted, stores: old_stores }) = question.position.clone() else {
+            return Ok(reset());
+        };
         if !state.seen.covers(&seen) {
             // Either this owner lags, or the consumer has read writes that all owners have lost.
             let (mut known, reports) = (state.seen.clone(), &self.background.repair.anti_entropy);
@@ -55,6 +78,11 @@ impl Shard {
                 .filter_map(|node| reports.last_said(node, partition))
                 .for_each(|it| known.join(it));
             return Ok(if known.covers(&seen) { Answer::Declined } else { reset() });
+        }
+        // Serial dots repeat once all their copies are lost, so on another store they may stand for other writes.
+        let last_serial = seen.greatest(Incarnation::SERIAL);
+        if last_serial > 0 && !old_stores.contains(&self.options.store) {
+            return Ok(reset());
         }
         let trimmed = ready.intersection(&state.log_start);
         match bug {
@@ -99,7 +127,10 @@ impl Shard {
         keys.dedup();
         self.stats.add("feed_keys_total", keys.len() as u64);
         let backlog = seen.lacks(&ready);
-        Ok(Answer::Page { position: (limit > 0).then_some(Position { seen, unlisted }), keys, backlog })
+        let known: &[StoreId] = if seen.greatest(Incarnation::SERIAL) == last_serial { &old_stores } else { &[] };
+        let stores = self.serial_stores(partition, &seen, known);
+        let position = (limit > 0 || stores != old_stores).then_some(Position { seen, unlisted, stores });
+        Ok(Answer::Page { position, keys, backlog })
     }
 }
 

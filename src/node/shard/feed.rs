@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use super::Shard;
 use crate::data::clock::Now;
-use crate::data::context::Context;
 use crate::data::id::{NodeId, Partition, mix64};
 use crate::data::op::RequestError;
 use crate::node::coordinator::not_in_layout;
@@ -15,7 +14,7 @@ use crate::node::io::RequestTicket;
 use crate::node::replica::Overlay;
 use crate::storage::StoreError;
 use crate::wire::carriers::scan::feed_page;
-use crate::wire::feed::{Answer, FeedBody};
+use crate::wire::feed::{Answer, FeedBody, Position};
 use crate::wire::levels::LevelBody;
 use crate::wire::message::Ticket;
 
@@ -40,7 +39,7 @@ struct Search {
     /// The most preferred owner is last.
     unasked: Vec<NodeId>,
     awaited: Vec<NodeId>,
-    resets: Vec<Context>,
+    resets: Vec<Position>,
 }
 
 impl PendingRound {
@@ -51,7 +50,7 @@ impl PendingRound {
         search.awaited.retain(|node| *node != from);
         match answer {
             Answer::Declined => {}
-            Answer::Reset(seen) if self.round.questions[&partition].position.is_some() => search.resets.push(seen),
+            Answer::Reset(start) if self.round.questions[&partition].position.is_some() => search.resets.push(start),
             answer => {
                 self.open.remove(&partition);
                 self.answers.push((partition, Ok(answer)));

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::data::failure::ErrorKind;
-use crate::data::id::{Namespace, Partition};
+use crate::data::id::{Namespace, Partition, StoreId};
 use crate::data::op::RequestError;
 use crate::node::feed::Call;
 use crate::wire::feed::{Changes, Query};
@@ -211,6 +211,54 @@ fn the_loss_of_listed_writes_resets_their_partition() {
     (0..3).for_each(|node| cluster.wipe(node));
     consumer.catch_up(cluster);
     assert_eq!((consumer.mirror.len(), consumer.resets), (0, 1));
+}
+
+/// Gives each of `nodes` an empty store with a new ID, all at once.
+fn replace_disks(cluster: &mut Cluster, nodes: std::ops::Range<usize>) {
+    for node in nodes {
+        let (id, store) = (cluster.nodes[node].0, StoreId(cluster.now.mono_us + node as u64));
+        cluster.view = cluster.view.with_store(id, store);
+        cluster.nodes[node] = cluster.boot(ShardOptions { store, ..ShardOptions::new(id) });
+    }
+    cluster.isolate(None);
+    cluster.wait(5);
+}
+
+#[test]
+fn serial_positions_reset_a_cursor_only_if_all_their_disks_are_lost() {
+    for replicas in 1..=3_usize {
+        let (cluster, mut members) = (&mut Cluster::new(), layout(replicas as u8, &["n1", "n2", "n3"][..replicas]));
+        members.partitions = 1;
+        cluster.view =
+            View::of_record(&Record { version: LATEST_VERSION, epoch: 1, ..Record::first(members) }).all_up();
+        cluster.nodes = cluster.view.owners(Partition(0)).map(|id| cluster.boot(ShardOptions::new(id))).collect();
+        replace_disks(cluster, 0..replicas);
+        let mut consumer = Consumer::from_now(cluster);
+        cluster.run_with(0, "lost", put("v"), super::serial::serial()).0.result.unwrap();
+        consumer.catch_up(cluster);
+        let mut late = Consumer::from_now(cluster);
+
+        for (id, shard, store) in &mut cluster.nodes {
+            let options = ShardOptions { store: cluster.view.store_of(*id), ..ShardOptions::new(*id) };
+            let (view, mut overlay) = (Arc::new(cluster.view.clone()), Overlay::new(&*store as &dyn Storage));
+            *shard = Shard::start(options, view, Incarnation(id.0), cluster.now, &mut overlay).unwrap();
+            store.commit(&overlay.into_batch(), false).unwrap();
+        }
+        late.catch_up(cluster);
+        for node in (0..replicas).filter(|_| replicas > 1) {
+            replace_disks(cluster, node..node + 1);
+            consumer.catch_up(cluster);
+        }
+        assert_eq!((consumer.mirror.len(), consumer.resets, late.resets), (1, 0, 0), "{replicas} replicas");
+
+        replace_disks(cluster, 0..replicas);
+        cluster.serially(0, put("new")).unwrap();
+        let expected = BTreeMap::from([("k".to_string(), text("new"))]);
+        for mut reader in [consumer, late] {
+            reader.catch_up(cluster);
+            assert_eq!((&reader.mirror, reader.resets), (&expected, 1), "{replicas} replicas");
+        }
+    }
 }
 
 #[test]

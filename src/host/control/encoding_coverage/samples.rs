@@ -585,11 +585,12 @@ fn client_failover() -> String {
 }
 
 fn change_feed() -> String {
-    let (namespace, position) = (Namespace(2), Some(feed::Position { seen: context(8), unlisted: Some(3) }));
+    let start = feed::Position { seen: context(8), unlisted: Some(3), stores: vec![StoreId(9)] };
+    let (namespace, position) = (Namespace(2), Some(start.clone()));
     let bodies = [
         FeedBody::Ask(feed::Question { namespace, position: position.clone(), limit: 4 }),
         FeedBody::Answer(feed::Answer::Page { position, keys: vec!["k".into()], backlog: 4 }),
-        FeedBody::Answer(feed::Answer::Reset(context(8))),
+        FeedBody::Answer(feed::Answer::Reset(start)),
         FeedBody::Answer(feed::Answer::Declined),
     ];
     let query =
