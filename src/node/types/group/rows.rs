@@ -75,8 +75,10 @@ impl Group {
     fn revived(mut self, object: &Object, wall_ms: u64) -> Self {
         for range in std::mem::take(&mut self.expired) {
             let ExpiredRange { generation, incarnation, first, last } = range;
-            // A read may leave out an expiry row that has passed.
-            if object.expiry(generation).is_none() || !object.is_alive(generation, None, wall_ms) {
+            // A read may leave out an expiry row that has passed, unless its generation can restart. Such a generation
+            // loses a row without a TTL to garbage collection, although its entries stay.
+            let may_be_left_out = !generation.can_restart() && object.expiry(generation).is_none();
+            if may_be_left_out || !object.is_alive(generation, None, wall_ms) {
                 self.expired.push(range);
                 continue;
             }
