@@ -6,12 +6,13 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::indexed_read;
 use super::reply::of_stream_reply;
 use crate::data::context::Context;
 use crate::data::id::{Dot, Incarnation};
 use crate::data::op::Reply;
 use crate::data::path::{Component, Path};
-use crate::data::row::{Generation, Row, Sibling};
+use crate::data::row::Row;
 use crate::data::stream::StreamId;
 use crate::data::stream_group::GroupReply;
 use crate::data::types::RESERVED;
@@ -49,13 +50,11 @@ pub(crate) struct Lookup {
 
 impl Lookup {
     pub fn of(scope: &Scope) -> Option<Self> {
-        let Scope::Fields(fields) = scope else { return None };
-        let [name] = &fields[..] else { return None };
-        codec::decode_v7(name.strip_prefix(RESERVED)?.strip_prefix(LOOKUP)?, MESSAGE_BYTES_MAX).ok()
+        codec::decode_v7(indexed_read::from_scope(LOOKUP, scope)?, MESSAGE_BYTES_MAX).ok()
     }
 
     pub fn scope(&self) -> Scope {
-        Scope::Fields(vec![[RESERVED, LOOKUP, &codec::encode_v7(self)[..]].concat().into()])
+        indexed_read::to_scope(LOOKUP, &codec::encode_v7(self))
     }
 }
 
@@ -84,13 +83,11 @@ impl Report {
 
     /// Returns the row that carries this report in a reply, and is never stored.
     pub fn row(&self) -> (Path, Row) {
-        let dot = Dot { incarnation: Incarnation(0), counter: 0 };
-        (Self::path(), Row::Sibling(Sibling { dot, life: Generation(0), payload: codec::encode_v7(self) }))
+        (Self::path(), indexed_read::to_row(codec::encode_v7(self)))
     }
 
     pub fn of(rows: &BTreeMap<Path, Row>) -> Option<Self> {
-        let Row::Sibling(sibling) = rows.get(&Self::path())? else { return None };
-        codec::decode_v7(&sibling.payload, MESSAGE_BYTES_MAX).ok()
+        codec::decode_v7(indexed_read::from_row(rows.get(&Self::path())?)?, MESSAGE_BYTES_MAX).ok()
     }
 
     /// Returns true if `dot` precedes its writer's first unlisted entry.

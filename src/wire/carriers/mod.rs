@@ -27,6 +27,7 @@ mod error;
 pub(crate) mod expired;
 pub(crate) mod first_reply;
 pub(crate) mod group;
+mod indexed_read;
 pub(crate) mod op;
 pub(crate) mod probe;
 pub(crate) mod reply;

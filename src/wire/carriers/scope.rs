@@ -7,10 +7,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::data::id::{Dot, Incarnation};
+use super::indexed_read;
 use crate::data::object::Object;
 use crate::data::path::{Component, Path};
-use crate::data::row::{Generation, Row, Sibling};
+use crate::data::row::{Generation, Row};
 use crate::data::sorted::{Position, Range};
 use crate::data::types::RESERVED;
 use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
@@ -42,13 +42,11 @@ pub(crate) struct Window {
 impl Window {
     /// Decodes the sorted-set read that is encoded in `scope`. Returns `None` for an ordinary scope.
     pub fn of(scope: &Scope) -> Option<Self> {
-        let Scope::Fields(fields) = scope else { return None };
-        let [name] = &fields[..] else { return None };
-        codec::decode_v6(name.strip_prefix(RESERVED)?.strip_prefix(WINDOW)?, MESSAGE_BYTES_MAX).ok()
+        codec::decode_v6(indexed_read::from_scope(WINDOW, scope)?, MESSAGE_BYTES_MAX).ok()
     }
 
     pub fn scope(&self) -> Scope {
-        Scope::Fields(vec![[RESERVED, WINDOW, &codec::encode_v6(self)[..]].concat().into()])
+        indexed_read::to_scope(WINDOW, &codec::encode_v6(self))
     }
 
     /// Returns true if `position` is in the window and not beyond `end`, the position at which a reply stopped.
@@ -90,13 +88,11 @@ impl Summary {
 
     /// Returns the row that carries this summary in a reply.
     pub fn row(&self) -> (Path, Row) {
-        let dot = Dot { incarnation: Incarnation(0), counter: 0 };
-        (Self::path(), Row::Sibling(Sibling { dot, life: Generation(0), payload: codec::encode_v6(self) }))
+        (Self::path(), indexed_read::to_row(codec::encode_v6(self)))
     }
 
     /// Returns the summary among the rows of a reply, if there is one.
     pub fn of(reply: &Object) -> Option<Self> {
-        let Row::Sibling(sibling) = reply.rows.get(&Self::path())? else { return None };
-        codec::decode_v6(&sibling.payload, MESSAGE_BYTES_MAX).ok()
+        codec::decode_v6(indexed_read::from_row(reply.rows.get(&Self::path())?)?, MESSAGE_BYTES_MAX).ok()
     }
 }

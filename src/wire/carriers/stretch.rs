@@ -9,11 +9,12 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::indexed_read;
 use crate::data::context::Context;
-use crate::data::id::{Dot, Incarnation};
+use crate::data::id::Dot;
 use crate::data::list::End;
 use crate::data::path::{Component, Path};
-use crate::data::row::{Generation, Row, Sibling};
+use crate::data::row::{Generation, Row};
 use crate::data::section::Section;
 use crate::data::types::RESERVED;
 use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
@@ -62,14 +63,11 @@ impl Part {
 impl Stretch {
     /// Decodes the read of a list that is encoded in `scope`. Returns `None` for any other scope.
     pub fn of(scope: &Scope) -> Option<Self> {
-        let Scope::Fields(fields) = scope else { return None };
-        let [name] = &fields[..] else { return None };
-        let name = name.strip_prefix(RESERVED)?;
-        if let Some(both) = name.strip_prefix(WITH_PART) {
+        if let Some(both) = indexed_read::from_scope(WITH_PART, scope) {
             let (stretch, part): (Self, Part) = codec::decode_v7(both, MESSAGE_BYTES_MAX).ok()?;
             return Some(Self { part, ..stretch });
         }
-        codec::decode_v7(name.strip_prefix(STRETCH)?, MESSAGE_BYTES_MAX).ok()
+        codec::decode_v7(indexed_read::from_scope(STRETCH, scope)?, MESSAGE_BYTES_MAX).ok()
     }
 
     pub fn scope(&self) -> Scope {
@@ -77,7 +75,7 @@ impl Stretch {
             true => (STRETCH, codec::encode_v7(self)),
             false => (WITH_PART, codec::encode_v7(&(self, &self.part))),
         };
-        Scope::Fields(vec![[RESERVED, code, &encoded[..]].concat().into()])
+        indexed_read::to_scope(code, &encoded)
     }
 
     /// Returns true if `id` is in the stretch and not beyond `end`, the ID at which a reply stopped.
@@ -124,13 +122,11 @@ impl Outline {
 
     /// Returns the row that carries this outline in a reply.
     pub fn row(&self) -> (Path, Row) {
-        let dot = Dot { incarnation: Incarnation(0), counter: 0 };
-        (Self::path(), Row::Sibling(Sibling { dot, life: Generation(0), payload: codec::encode_v7(self) }))
+        (Self::path(), indexed_read::to_row(codec::encode_v7(self)))
     }
 
     /// Returns the outline among the rows of a reply, if there is one.
     pub fn of(rows: &BTreeMap<Path, Row>) -> Option<Self> {
-        let Row::Sibling(sibling) = rows.get(&Self::path())? else { return None };
-        codec::decode_v7(&sibling.payload, MESSAGE_BYTES_MAX).ok()
+        codec::decode_v7(indexed_read::from_row(rows.get(&Self::path())?)?, MESSAGE_BYTES_MAX).ok()
     }
 }
