@@ -9,10 +9,11 @@
 //!
 //! A node remembers for a second that an announced key is empty, unless a wake-up for it arrives. New waiters skip such keys.
 //!
-//! One entry of a stream serves many readers, so those wait under another hash of the key, whose wake-ups go to every announcing
-//! node at once. Each group has a queue of its own there, and so has each `XREAD`.
+//! One entry of a stream serves every `XREAD`, so those wait under another hash of the key, whose wake-ups go to every announcing
+//! node at once. Each has a queue of its own there. The readers of a group compete like pops, so each group has its own hash and cycles.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -42,9 +43,15 @@ const ANNOUNCED_MAX: usize = 500_000;
 /// A waiter's queue among those of one key, and the number of its arrival.
 type Position = (u64, u64);
 
-/// Returns the hash under which the readers of a stream wait, given that of its key.
-pub(crate) fn stream_hash(key_hash: u64) -> u64 {
-    !key_hash
+/// Returns the hash under which a reader of a stream waits, given that of its key.
+pub(crate) fn stream_hash(key_hash: u64, group: Option<&[u8]>) -> u64 {
+    group.map_or(!key_hash, |name| *group_hashes(key_hash).start() | (mix64(key_hash ^ hash64(name)) >> 32))
+}
+
+/// Returns the range that contains the hashes of all groups of a key. An unrelated hash in it only gets spurious wake-ups.
+fn group_hashes(key_hash: u64) -> RangeInclusive<u64> {
+    let first = mix64(key_hash) << 32;
+    first..=(first | u64::from(u32::MAX))
 }
 
 /// Returns true if `op` may end a wait. A group's read is a write too, and must not wake its own waiter.
@@ -71,7 +78,7 @@ struct Quiet {
 #[derive(Default)]
 struct Table {
     /// The waiters of each key.
-    lines: HashMap<u64, BTreeMap<Position, Arc<Waiter>>>,
+    lines: BTreeMap<u64, BTreeMap<Position, Arc<Waiter>>>,
     arrivals: u64,
     waiters: u64,
     /// When this node last announced each key.
@@ -79,7 +86,7 @@ struct Table {
     /// The announced keys that a waiter has begun to read since their last wake-up.
     quiet: HashMap<u64, Quiet>,
     /// When each peer last announced each key.
-    interested: HashMap<u64, BTreeMap<NodeId, u64>>,
+    interested: BTreeMap<u64, BTreeMap<NodeId, u64>>,
     swept_us: u64,
     /// This node and its view of the cluster, unless it has no peers.
     member: Option<(NodeId, Arc<View>)>,
@@ -119,6 +126,12 @@ impl Table {
         for peer in self.waiting_peers(hash).collect::<Vec<_>>() {
             self.broadcasts.entry(peer).or_default().push(hash);
         }
+    }
+
+    /// Returns the hashes of a key's groups for which this node or a peer waits.
+    fn awaited_groups(&self, key_hash: u64) -> BTreeSet<u64> {
+        let own = self.lines.range(group_hashes(key_hash)).map(|(hash, _)| *hash);
+        own.chain(self.interested.range(group_hashes(key_hash)).map(|(hash, _)| *hash)).collect_tree()
     }
 
     fn me(&self) -> NodeId {
@@ -251,7 +264,7 @@ impl Wakeups {
 
     /// Like [`Self::join`], for a reader of streams. It waits only behind the readers of its own group.
     pub(crate) fn join_streams(self: &Arc<Self>, hashes: impl Iterator<Item = u64>, group: Option<&[u8]>) -> Place {
-        self.join_queue(hashes.map(stream_hash).collect_tree(), group.map(hash64))
+        self.join_queue(hashes.map(|hash| stream_hash(hash, group)).collect_tree(), group.is_some().then_some(0))
     }
 
     fn join_queue(self: &Arc<Self>, hashes: BTreeSet<u64>, queue: Option<u64>) -> Place {
@@ -298,13 +311,22 @@ impl Wakeups {
         hashes.iter().for_each(|hash| table.wake(*hash));
     }
 
+    /// Wakes this node's readers of a stream: every `XREAD`, and the oldest waiter of each group.
+    pub(crate) fn wake_readers(&self, key_hash: u64) {
+        let mut table = lock(&self.table);
+        table.wake(stream_hash(key_hash, None));
+        for group in table.awaited_groups(key_hash) {
+            table.wake(group);
+        }
+    }
+
     /// Wakes the oldest waiter of each key, or passes the wake-up on if the key has none.
     pub(super) fn wake_in_turn(&self, wake_ups: &[WakeUp]) {
         self.change(|table| wake_ups.iter().for_each(|wake_up| table.receive(*wake_up)));
     }
 
-    /// Wakes the readers of each written key, and one waiter for its elements. Nodes of earlier releases pass no wake-up on,
-    /// so until an upgrade is finalized, every waiting node gets its own.
+    /// Wakes every `XREAD` of each written key, one reader of each of its groups, and one waiter for its elements. Nodes of
+    /// earlier releases pass no wake-up on, so until an upgrade is finalized, every waiting node gets its own.
     pub(crate) fn record_writes(&self, hashes: &[u64], now_us: u64) {
         if !self.is_used() {
             return;
@@ -312,7 +334,10 @@ impl Wakeups {
         self.change(|table| {
             table.forget_expired(now_us);
             for hash in hashes.iter().copied() {
-                table.wake_every_node(stream_hash(hash));
+                table.wake_every_node(stream_hash(hash, None));
+                for group in table.awaited_groups(hash) {
+                    table.begin_cycle(group);
+                }
                 if table.passes_wake_ups_on() { table.begin_cycle(hash) } else { table.wake_every_node(hash) }
             }
         });

@@ -90,6 +90,17 @@ impl Cluster {
         }
     }
 
+    /// Gives a node a waiting reader of `group`, unless it has a waiter, and announces the group to its peers.
+    fn wait_in_group(&mut self, at: usize, group: &str) {
+        let group = Some(group.as_bytes());
+        let (me, wakeups, place) = &mut self.nodes[at];
+        place.get_or_insert_with(|| wakeups.join_streams([KEY].into_iter(), group)).unchecked.clear();
+        let me = *me;
+        for (_, peer, _) in self.nodes.iter().filter(|(id, ..)| *id != me) {
+            peer.record_interest(me, vec![stream_hash(KEY, group)], 0);
+        }
+    }
+
     /// Pushes jobs through the first node. Returns the nodes that took one, and the number of reads.
     fn push(&mut self, jobs: usize) -> (Vec<usize>, usize) {
         let (mut takers, mut reads) = (Vec::new(), 0);
@@ -171,7 +182,33 @@ fn an_entry_wakes_every_node_even_if_no_reader_finds_anything() {
     let writer = cluster.nodes[0].1.clone();
     for (id, wakeups, place) in &mut cluster.nodes[1..] {
         *place = Some(wakeups.join_streams([KEY].into_iter(), None));
-        writer.record_interest(*id, vec![stream_hash(KEY)], 0);
+        writer.record_interest(*id, vec![stream_hash(KEY, None)], 0);
     }
     assert_eq!(cluster.push(0).1, NODES - 1);
+}
+
+#[test]
+fn the_entries_of_a_group_spread_over_the_nodes() {
+    let (mut cluster, mut taken) = (Cluster::new(OUTCOMES_VERSION), [0_usize; NODES]);
+    for _ in 0..100 * NODES {
+        (0..NODES).for_each(|at| cluster.wait_in_group(at, "g"));
+        let (takers, reads) = cluster.push(1);
+        assert_eq!((takers.len(), reads), (1, 2));
+        taken[takers[0]] += 1;
+    }
+    assert!(taken.iter().all(|count| *count > 50), "{taken:?}");
+}
+
+#[test]
+fn each_group_has_its_own_wake_up_which_passes_nodes_whose_readers_have_left() {
+    let mut cluster = Cluster::new(OUTCOMES_VERSION);
+    for bits in (0..1_u32 << NODES).rev() {
+        let waiting: Vec<usize> = (0..NODES).filter(|at| (bits >> at) & 1 == 1).collect();
+        waiting.iter().for_each(|at| cluster.wait_in_group(*at, ["a", "b"][at % 2]));
+        let groups: BTreeSet<usize> = waiting.iter().map(|at| at % 2).collect();
+        assert_eq!(cluster.push(0).1, groups.len());
+        let (mut takers, _) = cluster.push(NODES);
+        takers.sort_unstable();
+        assert_eq!(takers, waiting);
+    }
 }

@@ -23,7 +23,7 @@ use crate::host::member::Member;
 use crate::host::reply::{HungUp, Reply};
 use crate::host::runtime::SimulatedProcess;
 use crate::host::stall_detector::Absence;
-use crate::host::wakeups::{Place, Wakeups, may_wake, stream_hash};
+use crate::host::wakeups::{Place, Wakeups, may_wake};
 use crate::node::coordinator::AWAITED_US;
 use crate::node::coordinator::unit::bundle::Interpreter;
 use crate::node::effects::ClientReply;
@@ -143,7 +143,7 @@ impl Frontend {
 
     pub fn wake(&self, hashes: &[u64]) {
         self.node.0.wakeups.wake(hashes);
-        hashes.iter().for_each(|hash| self.node.0.wakeups.wake(&[stream_hash(*hash)]));
+        hashes.iter().for_each(|hash| self.node.0.wakeups.wake_readers(*hash));
     }
 
     /// Runs the frontend's tasks, and submits their requests. Adds the hashes of the keys whose writes have been answered

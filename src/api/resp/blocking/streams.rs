@@ -35,7 +35,8 @@ impl Waiter {
     ) -> Result<Attempt, ErrorReply> {
         let BlockingRead { read, starts, version, .. } = blocking;
         let (has_group, budget) = (read.group.is_some(), budget.detached().charged_to(self.server.memory.clone()));
-        let hashes: Vec<u64> = keys.iter().map(|key| stream_hash(key_hash(key))).collect();
+        let group = read.group.as_ref().map(|(name, _)| &name[..]);
+        let hashes: Vec<u64> = keys.iter().map(|key| stream_hash(key_hash(key), group)).collect();
         let due: Vec<usize> = (0..keys.len()).filter(|at| place.unchecked.contains(&hashes[*at])).collect();
         let (mut listed, mut unchecked) = (Vec::new(), Vec::new());
         let mut failures = Vec::<ErrorReply>::new();
@@ -47,7 +48,10 @@ impl Waiter {
             }
             let ops = due.iter().map(|at| (*at, if is_probe { read.probe() } else { read.op(starts[*at]) })).collect();
             self.has_written |= has_group && !is_probe;
-            for (at, result) in self.read_streams(keys, ops, &budget).await {
+            let results = self.read_streams(keys, ops, &budget).await;
+            // A stream that was not read keeps its wake-up for the next waiter.
+            unchecked.extend(due[results.len()..].iter().map(|at| hashes[*at]));
+            for (at, result) in results {
                 if let (Ok(reply), Start::New, false) = (&result, starts[at], has_group) {
                     starts[at] =
                         Start::After(of_stream_reply::<Option<Head>>(reply).flatten().unwrap_or_default().last_id);
@@ -70,6 +74,7 @@ impl Waiter {
                     Err(error) if error.code == Code::WrongType && was_empty => continue,
                     Err(error) => error,
                 };
+                place.pass_on(hashes[at]);
                 failures.extend(Some(failure).filter(|failure| !failure.is_transient()));
                 unchecked.push(hashes[at]);
             }
