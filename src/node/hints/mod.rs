@@ -11,6 +11,8 @@ pub(super) mod handoff;
 
 use std::collections::BTreeMap;
 
+use smallvec::SmallVec;
+
 use crate::data::id::{NodeId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::op::Key;
@@ -89,13 +91,10 @@ impl Hints {
     pub fn of_key(&self, overlay: &Overlay, partition: Partition, key: &Key) -> Result<Vec<Delta>, StoreError> {
         let mut deltas: Vec<Delta> = Vec::new();
         for (owner, _) in self.counts.keys().filter(|(_, held)| *held == partition) {
-            for (_, delta) in scan(overlay, &key_prefix(partition, *owner, key), usize::MAX)? {
-                if !deltas.contains(&delta) {
-                    deltas.push(delta);
-                }
-            }
+            let stored = scan(overlay, &key_prefix(partition, *owner, key), usize::MAX)?;
+            deltas.extend(stored.into_iter().map(|(_, delta)| delta));
         }
-        Ok(deltas)
+        Ok(distinct(deltas, |delta| delta.mutations.last().map(|mutation| mutation.dot)))
     }
 
     /// Returns the number of hints stored for one key and one intended owner.
@@ -169,6 +168,20 @@ impl Hints {
     }
 }
 
+/// Drops repeated items and keeps the order. Only items of one group are compared, because a busy key has thousands of hints.
+fn distinct<T: PartialEq, G: Ord>(items: Vec<T>, group_of: impl Fn(&T) -> G) -> Vec<T> {
+    let mut kept: Vec<T> = Vec::with_capacity(items.len());
+    let mut groups: BTreeMap<G, SmallVec<[usize; 2]>> = BTreeMap::new();
+    for item in items {
+        let group = groups.entry(group_of(&item)).or_default();
+        if !group.iter().any(|at| kept[*at] == item) {
+            group.push(kept.len());
+            kept.push(item);
+        }
+    }
+    kept
+}
+
 fn scan(overlay: &Overlay, prefix: &[u8], bytes_max: usize) -> Result<Vec<(Vec<u8>, Delta)>, StoreError> {
     let mut found = Vec::new();
     let mut bytes = 0;
@@ -202,6 +215,8 @@ fn owner_of(at: &[u8]) -> Option<NodeId> {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use super::*;
     use crate::data::clock::Hlc;
     use crate::data::id::{Dot, Incarnation};
@@ -236,6 +251,28 @@ mod tests {
         }
         assert_eq!(hints.of_key(&overlay, Partition(0), &key).unwrap(), [delta(&[1]), delta(&[1, 2])]);
         assert_eq!(hints.count, 2);
+
+        // Another owner's hint is returned only if it differs, even if it has the same last dot.
+        for counter in [1, 2] {
+            let owners = std::iter::once(NodeId(8));
+            assert!(hints.keep(&mut overlay, Partition(0), owners, &delta(&[counter]), u64::MAX).unwrap());
+        }
+        assert_eq!(hints.of_key(&overlay, Partition(0), &key).unwrap(), [delta(&[1]), delta(&[1, 2]), delta(&[2])]);
+    }
+
+    #[test]
+    fn a_hint_is_compared_only_with_its_copies() {
+        struct Counted<'a>(u32, &'a Cell<u32>);
+        impl PartialEq for Counted<'_> {
+            fn eq(&self, other: &Self) -> bool {
+                self.1.set(self.1.get() + 1);
+                self.0 == other.0
+            }
+        }
+        let comparisons = Cell::new(0);
+        let items: Vec<_> = (0..1_000).chain(0..1_000).map(|number| Counted(number, &comparisons)).collect();
+        assert!(distinct(items, |item| item.0).iter().map(|item| item.0).eq(0..1_000));
+        assert_eq!(comparisons.get(), 1_000);
     }
 
     /// A refused write is reported as not applied, so no hint may deliver it later.
