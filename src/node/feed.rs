@@ -1,7 +1,7 @@
 //! One call of the change feed: decides which partitions to ask for how many keys, and advances the cursor.
 //!
 //! The first round counts the backlog of each partition. Further rounds divide the call's count among the partitions that
-//! have something to list. `shard::feed` finds an owner for each question. See `docs/design/change-feed.md`.
+//! have a backlog or a reset. `shard::feed` finds an owner for each question. See `docs/design/change-feed.md`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -38,7 +38,7 @@ pub(crate) struct Round {
 
 pub(super) type Answers = Vec<(Partition, Result<Answer, RequestError>)>;
 
-/// A partition that may have something to list.
+/// A partition that may have unread log entries, or unlisted keys after a reset.
 struct Task {
     partition: Partition,
     backlog: u64,

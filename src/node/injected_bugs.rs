@@ -299,6 +299,7 @@ injected_bugs! {
     LogStartIgnored = 341, "log_start_ignored": "the feed resets a partition whose log lacks the cursor's next dots";
     DotsTakenAfterListing = 342, "dots_taken_after_listing": "a reset takes its dots before it lists the partition";
     MinorityDotsListed = 343, "minority_dots_listed": "the feed lists a write only once a majority of the owners hold it";
+    FingerprintsIgnored = 344, "fingerprints_ignored": "the feed resets a partition whose serial positions have repeated";
     ExpiriesUnconfirmed = 483, "expiries_unconfirmed": "an owner announces an expiry only if a majority shows the key as absent";
 }
 

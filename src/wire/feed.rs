@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::data::context::Context;
-use crate::data::id::{Namespace, StoreId};
+use crate::data::id::{Incarnation, Namespace};
 
 /// The most keys that one call may ask for.
 pub(crate) const COUNT_MAX: u32 = 10_000;
@@ -14,6 +14,8 @@ pub(crate) const COUNT_MAX: u32 = 10_000;
 pub(crate) const BLOCK_MS_MAX: u64 = 30_000;
 /// The pause between two attempts of a consumer that waits for a change.
 pub(crate) const POLL_MS: u64 = 250;
+/// The most fingerprints of one position. Dropping the oldest can only cause a reset.
+pub(super) const FINGERPRINTS_MAX: usize = 16;
 
 /// A consumer's request for the changes after its cursor.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -65,9 +67,22 @@ pub(crate) struct Position {
     pub seen: Context,
     /// The key hash at which the listing after a reset continues.
     pub unlisted: Option<u64>,
-    /// The stores that held the last serial dot of `seen`, in ascending order. Any other store may have given that dot to
-    /// another write.
-    pub stores: Vec<StoreId>,
+    /// The owners' fingerprints of the last serial write in `seen`, newest first. Normally all owners have the same one.
+    pub fingerprints: Vec<u64>,
+}
+
+impl Position {
+    /// Adds the fingerprints of `other` if it ends at the same serial position. Owners must have just confirmed both.
+    pub fn add_fingerprints(&mut self, other: &Self) {
+        if self.seen.greatest(Incarnation::SERIAL) == other.seen.greatest(Incarnation::SERIAL) {
+            for fingerprint in &other.fingerprints {
+                if !self.fingerprints.contains(fingerprint) {
+                    self.fingerprints.insert(0, *fingerprint);
+                }
+            }
+            self.fingerprints.truncate(FINGERPRINTS_MAX);
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -81,8 +96,7 @@ pub(crate) struct Question {
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum Answer {
-    /// `position` is `None` for a limit of 0, unless its stores have changed. `backlog` counts the log entries that remain
-    /// to be listed.
+    /// An owner sends no `position` for a limit of 0. `backlog` counts the log entries that remain to be listed.
     Page {
         position: Option<Position>,
         keys: Vec<Bytes>,

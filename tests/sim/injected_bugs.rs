@@ -33,6 +33,7 @@ const DETECTED_BY_SCRIPT: &[InjectedBug] = &[
     InjectedBug::LogStartIgnored,
     InjectedBug::DotsTakenAfterListing,
     InjectedBug::MinorityDotsListed,
+    InjectedBug::FingerprintsIgnored,
     InjectedBug::OvertakenAttemptsRun,
     InjectedBug::UnknownIdsTakenForNew,
     InjectedBug::RevivedEntriesSkipped,

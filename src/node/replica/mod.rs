@@ -11,6 +11,7 @@
 //! Meta   'd', partition, dot                                          empty; the dot was removed before it arrived
 //! Meta   'o', partition, operation ID                                 the dot that the operation was applied as
 //! Meta   'c', partition                                               the last agreed GC watermark
+//! Meta   't', partition                                               the last trimmed serial position and its fingerprint
 //! Meta   'g', partition, due time, row key                            a GC index entry (see `gc`)
 //! Meta   'e', partition, ...                                          an entry of `reminders`
 //! Meta   'z', partition, key, ...                                     an entry of `score_index` or `list_index`

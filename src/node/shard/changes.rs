@@ -3,7 +3,7 @@
 use super::Shard;
 use crate::data::clock::Now;
 use crate::data::context::{Context, Interval};
-use crate::data::id::{Incarnation, NodeId, Partition, StoreId};
+use crate::data::id::{Incarnation, NodeId, Partition};
 use crate::data::op::ScanRequest;
 use crate::node::feed::ROUND_ENTRIES_MAX;
 use crate::node::injected_bugs::InjectedBug;
@@ -33,23 +33,18 @@ impl Shard {
         }
     }
 
-    /// Returns the holders' stores that have the last serial dot of `seen`: this one, those that have reported it, and those
-    /// in `known`.
-    fn serial_stores(&self, partition: Partition, seen: &Context, known: &[StoreId]) -> Vec<StoreId> {
-        let last = seen.greatest(Incarnation::SERIAL);
-        if last == 0 {
-            return Vec::new();
-        }
-        let mut stores = vec![self.options.store];
-        for node in self.view.holders(partition).filter(|node| *node != self.options.me) {
-            let store = self.fences.store_of(&self.view, node);
-            let report = self.background.repair.anti_entropy.seen_by(node, partition);
-            if known.contains(&store) || report.is_some_and(|it| it.greatest(Incarnation::SERIAL) >= last) {
-                stores.push(store);
-            }
-        }
-        stores.sort_unstable();
-        stores
+    /// Returns this owner's fingerprints for a position with the dots `seen`, or `None` if it cannot identify their last
+    /// serial write.
+    fn fingerprints(
+        &self,
+        overlay: &Overlay,
+        partition: Partition,
+        seen: &Context,
+    ) -> Result<Option<Vec<u64>>, StoreError> {
+        Ok(match seen.greatest(Incarnation::SERIAL) {
+            0 => Some(Vec::new()),
+            last => self.replica.serial_fingerprint(overlay, partition, last)?.map(|own| vec![own]),
+        })
     }
 
     pub(super) fn list_changes(
@@ -64,11 +59,16 @@ impl Shard {
         let Some(majority) = self.majority_dots(partition, &state.seen) else { return Ok(Answer::Declined) };
         let (ready, bug) = (majority.intersection(&state.seen), self.options.planted);
         let lags = !ready.covers(&majority);
-        let start =
-            || Position { seen: ready.clone(), unlisted: None, stores: self.serial_stores(partition, &ready, &[]) };
-        let reset = || if lags { Answer::Declined } else { Answer::Reset(start()) };
-        let Some(Position { mut seen, mut unlisted, stores: old_stores }) = question.position.clone() else {
-            return Ok(reset());
+        let reset = || -> Result<Answer, StoreError> {
+            Ok(match self.fingerprints(overlay, partition, &ready)? {
+                Some(fingerprints) if !lags => {
+                    Answer::Reset(Position { seen: ready.clone(), unlisted: None, fingerprints })
+                }
+                _ => Answer::Declined,
+            })
+        };
+        let Some(Position { mut seen, mut unlisted, mut fingerprints }) = question.position.clone() else {
+            return reset();
         };
         if !state.seen.covers(&seen) {
             // Either this owner lags, or the consumer has read writes that all owners have lost.
@@ -77,12 +77,18 @@ impl Shard {
                 .holders(partition)
                 .filter_map(|node| reports.last_said(node, partition))
                 .for_each(|it| known.join(it));
-            return Ok(if known.covers(&seen) { Answer::Declined } else { reset() });
+            return if known.covers(&seen) { Ok(Answer::Declined) } else { reset() };
         }
-        // Serial dots repeat once all their copies are lost, so on another store they may stand for other writes.
+        // After a rollback, the cursor's serial dots can stand for other writes.
         let last_serial = seen.greatest(Incarnation::SERIAL);
-        if last_serial > 0 && !old_stores.contains(&self.options.store) {
-            return Ok(reset());
+        if last_serial > 0
+            && !matches!(bug, InjectedBug::FingerprintsIgnored | InjectedBug::LogStartIgnored)
+            && self
+                .replica
+                .serial_fingerprint(overlay, partition, last_serial)?
+                .is_none_or(|own| !fingerprints.contains(&own))
+        {
+            return reset();
         }
         let trimmed = ready.intersection(&state.log_start);
         match bug {
@@ -92,7 +98,7 @@ impl Shard {
         }
         // An owner that lags must not report that the consumer has caught up.
         if !seen.covers(&trimmed) || lags && seen.covers(&ready) {
-            return Ok(reset());
+            return reset();
         }
 
         let limit = question.limit.min(ROUND_ENTRIES_MAX);
@@ -108,10 +114,13 @@ impl Shard {
             bytes <= bytes_max
         })?;
         if !is_whole && bytes <= bytes_max {
-            return Ok(reset());
+            return reset();
         }
         if bug == InjectedBug::PartialPagesPassed && limit > 0 {
             seen.join(&ready);
+        }
+        if seen.greatest(Incarnation::SERIAL) != last_serial {
+            fingerprints = self.fingerprints(overlay, partition, &seen)?.unwrap_or_default();
         }
         let spare = dots.iter().fold(limit, |left, interval| left - interval.count() as u32);
         // This replica has all dots of the cursor, so each key that its rows lack is absent or has a dot that is yet to come.
@@ -127,9 +136,7 @@ impl Shard {
         keys.dedup();
         self.stats.add("feed_keys_total", keys.len() as u64);
         let backlog = seen.lacks(&ready);
-        let known: &[StoreId] = if seen.greatest(Incarnation::SERIAL) == last_serial { &old_stores } else { &[] };
-        let stores = self.serial_stores(partition, &seen, known);
-        let position = (limit > 0 || stores != old_stores).then_some(Position { seen, unlisted, stores });
+        let position = (limit > 0).then_some(Position { seen, unlisted, fingerprints });
         Ok(Answer::Page { position, keys, backlog })
     }
 }

@@ -51,7 +51,15 @@ impl PendingRound {
         match answer {
             Answer::Declined => {}
             Answer::Reset(start) if self.round.questions[&partition].position.is_some() => search.resets.push(start),
-            answer => {
+            mut answer => {
+                // The page rules out a rollback, so the owners that asked for a reset may continue from this position too.
+                if let Answer::Page { position, .. } = &mut answer
+                    && let Some(asked) = &self.round.questions[&partition].position
+                {
+                    for start in &search.resets {
+                        position.get_or_insert_with(|| asked.clone()).add_fingerprints(start);
+                    }
+                }
                 self.open.remove(&partition);
                 self.answers.push((partition, Ok(answer)));
             }

@@ -224,30 +224,72 @@ fn replace_disks(cluster: &mut Cluster, nodes: std::ops::Range<usize>) {
     cluster.wait(5);
 }
 
+fn with_replicas(replicas: usize) -> Cluster {
+    let (mut cluster, mut members) = (Cluster::new(), layout(replicas as u8, &["n1", "n2", "n3"][..replicas]));
+    members.partitions = 1;
+    cluster.view = View::of_record(&Record { version: LATEST_VERSION, epoch: 1, ..Record::first(members) }).all_up();
+    cluster.nodes = cluster.view.owners(Partition(0)).map(|id| cluster.boot(ShardOptions::new(id))).collect();
+    replace_disks(&mut cluster, 0..replicas);
+    cluster
+}
+
+/// Restarts every node with its store ID, and with the same incarnation each time.
+fn restart_all(cluster: &mut Cluster, planted: InjectedBug) {
+    for (id, shard, store) in &mut cluster.nodes {
+        let options = ShardOptions { store: cluster.view.store_of(*id), planted, ..ShardOptions::new(*id) };
+        let (view, mut overlay) = (Arc::new(cluster.view.clone()), Overlay::new(&*store as &dyn Storage));
+        *shard = Shard::start(options, view, Incarnation(id.0), cluster.now, &mut overlay).unwrap();
+        store.commit(&overlay.into_batch(), false).unwrap();
+    }
+}
+
+#[test]
+fn a_rollback_to_disk_snapshots_resets_a_cursor_and_a_restart_does_not() {
+    // The longer pause lets the owners trim their logs.
+    for (replicas, pause) in [(1, 0), (1, 30), (2, 0), (3, 0), (3, 30)] {
+        let run = |bug: InjectedBug| {
+            let cluster = &mut with_replicas(replicas);
+            let mut consumer = Consumer::from_now(cluster);
+            cluster.serially(0, put("old")).unwrap();
+            consumer.catch_up(cluster);
+            let snapshots: Vec<Counting> = (0..replicas).map(|node| cluster.copy_disk(node)).collect();
+            cluster.serially(0, put("lost")).unwrap();
+            consumer.catch_up(cluster);
+            cluster.wait(pause);
+            restart_all(cluster, bug);
+            consumer.catch_up(cluster);
+            assert_eq!((&consumer.mirror["k"], consumer.resets), (&text("lost"), 0));
+
+            for (node, snapshot) in cluster.nodes.iter_mut().zip(snapshots) {
+                node.2 = snapshot;
+            }
+            restart_all(cluster, bug);
+            cluster.wait(5);
+            cluster.serially(0, put("new")).unwrap();
+            cluster.wait(pause);
+            consumer.catch_up(cluster);
+            (consumer.mirror["k"] == text("new"), consumer.resets)
+        };
+        let results = [InjectedBug::None, InjectedBug::FingerprintsIgnored].map(run);
+        assert_eq!(results, [(true, 1), (false, 0)], "{replicas} replicas, {pause} s");
+    }
+}
+
 #[test]
 fn serial_positions_reset_a_cursor_only_if_all_their_disks_are_lost() {
     for replicas in 1..=3_usize {
-        let (cluster, mut members) = (&mut Cluster::new(), layout(replicas as u8, &["n1", "n2", "n3"][..replicas]));
-        members.partitions = 1;
-        cluster.view =
-            View::of_record(&Record { version: LATEST_VERSION, epoch: 1, ..Record::first(members) }).all_up();
-        cluster.nodes = cluster.view.owners(Partition(0)).map(|id| cluster.boot(ShardOptions::new(id))).collect();
-        replace_disks(cluster, 0..replicas);
+        let cluster = &mut with_replicas(replicas);
         let mut consumer = Consumer::from_now(cluster);
         cluster.run_with(0, "lost", put("v"), super::serial::serial()).0.result.unwrap();
         consumer.catch_up(cluster);
         let mut late = Consumer::from_now(cluster);
 
-        for (id, shard, store) in &mut cluster.nodes {
-            let options = ShardOptions { store: cluster.view.store_of(*id), ..ShardOptions::new(*id) };
-            let (view, mut overlay) = (Arc::new(cluster.view.clone()), Overlay::new(&*store as &dyn Storage));
-            *shard = Shard::start(options, view, Incarnation(id.0), cluster.now, &mut overlay).unwrap();
-            store.commit(&overlay.into_batch(), false).unwrap();
-        }
+        restart_all(cluster, InjectedBug::None);
         late.catch_up(cluster);
         for node in (0..replicas).filter(|_| replicas > 1) {
             replace_disks(cluster, node..node + 1);
-            consumer.catch_up(cluster);
+            // The order of the owners changes, so one of these calls asks the new disk first.
+            (0..20).for_each(|_| consumer.catch_up(cluster));
         }
         assert_eq!((consumer.mirror.len(), consumer.resets, late.resets), (1, 0, 0), "{replicas} replicas");
 

@@ -22,7 +22,7 @@ impl Cluster {
         store.commit(&overlay.into_batch(), false).unwrap();
     }
 
-    fn copy_disk(&self, node: usize) -> Counting {
+    pub(super) fn copy_disk(&self, node: usize) -> Counting {
         let (copy, mut batch) = (Counting::default(), Batch::default());
         for space in [Space::Rows, Space::Log, Space::Meta] {
             let mut visit = |key: &[u8], value: &[u8]| {

@@ -585,7 +585,7 @@ fn client_failover() -> String {
 }
 
 fn change_feed() -> String {
-    let start = feed::Position { seen: context(8), unlisted: Some(3), stores: vec![StoreId(9)] };
+    let start = feed::Position { seen: context(8), unlisted: Some(3), fingerprints: vec![9] };
     let (namespace, position) = (Namespace(2), Some(start.clone()));
     let bodies = [
         FeedBody::Ask(feed::Question { namespace, position: position.clone(), limit: 4 }),

@@ -5,8 +5,10 @@
 //! permanently. A removal in turn is sent with the value that replaced the removed entries (`replacements`).
 //!
 //! This file reads the log. `replacements` finds the value that a logged write has put in the place of removed entries, and
-//! `size` counts the log's entries and bytes. `retention` keeps entries for the change feed.
+//! `size` counts the log's entries and bytes. `retention` keeps entries for the change feed, and `fingerprints` identifies
+//! serial writes for it.
 
+mod fingerprints;
 mod replacements;
 pub(super) mod retention;
 pub(super) mod size;

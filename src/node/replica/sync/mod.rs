@@ -25,7 +25,7 @@ use bytes::Bytes;
 use crate::data::clock::{Hlc, Now};
 use crate::data::collect::CollectTree;
 use crate::data::context::Context;
-use crate::data::id::{Dot, Partition};
+use crate::data::id::{Dot, Incarnation, Partition};
 use crate::data::mutation::{Effect, Mutation};
 use crate::data::op::Key;
 use crate::data::path::{Component, Path, key_prefix, parse_row_key, row_key, row_prefix};
@@ -306,6 +306,10 @@ impl Replica {
         partition: Partition,
         dots: &Context,
     ) -> Result<u64, StoreError> {
+        let last_serial = dots.greatest(Incarnation::SERIAL);
+        if last_serial > self.state(overlay, partition)?.log_start.greatest(Incarnation::SERIAL) {
+            self.store_serial_fingerprint(overlay, partition, last_serial)?;
+        }
         let state = self.state(overlay, partition)?;
         let mut dropped = 0;
         for logged in state.log_start.missing(&state.seen) {

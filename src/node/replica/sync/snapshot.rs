@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::own_writes::{OwnWrites, awaits_replay, dots_in_pages};
 use crate::data::clock::{Hlc, Now};
 use crate::data::context::Context;
-use crate::data::id::{Dot, Partition};
+use crate::data::id::{Dot, Incarnation, Partition};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::cache::type_filter::TypeFilter;
 use crate::node::replica::keys::{dead_key, tagged, upper_bound};
@@ -191,6 +191,10 @@ impl Replica {
         // Reads that are in flight restart, because their local rows do not match the new causal context.
         state.forgotten += 1;
         gc::load(overlay, partition, state)?;
+        let last_serial = state.log_start.greatest(Incarnation::SERIAL);
+        if last_serial > 0 {
+            self.store_serial_fingerprint(overlay, partition, last_serial)?;
+        }
         self.reminders.search_anew(overlay, partition);
         // The sender may still have been fetching operation IDs.
         self.open_id_gap(partition);
