@@ -56,8 +56,8 @@ impl Replica {
         let dot = Dot { incarnation: Incarnation::SERIAL, counter: position };
         Ok(log_entry(overlay, partition, dot)?.map(|entry| {
             // An entry from a read repair, or for a lost position, can lack both the timestamp and the operation ID.
-            let run = (entry.made == Hlc(0)).then_some((self.incarnation, self.now_us));
-            hash64(&codec::encode(&(&entry.key, entry.made, entry.op_id, run)))
+            let own = (entry.made == Hlc(0)).then_some(self.incarnation);
+            hash64(&codec::encode(&(&entry.key, entry.made, entry.op_id, own)))
         }))
     }
 }

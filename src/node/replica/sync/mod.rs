@@ -589,7 +589,6 @@ pub fn size(row: &Row) -> usize {
 mod tests {
     use super::*;
     use crate::data::clock::Stamp;
-    use crate::data::id::Incarnation;
     use crate::data::row::Put;
     use crate::node::gc_watermark::Cut;
     use crate::node::replica::cache::object_cache::Objects;
