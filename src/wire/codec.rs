@@ -86,6 +86,14 @@ pub fn encode<T: Serialize>(value: &T) -> Bytes {
     encode_with(value, Bytes::copy_from_slice)
 }
 
+/// Returns the size of the encoding of `value`, without building it.
+pub(crate) fn encoded_len<T: Serialize>(value: &T) -> usize {
+    let mut size = bincode::enc::write::SizeWriter::default();
+    bincode::serde::encode_into_writer(value, &mut size, bincode::config::standard())
+        .expect("counting cannot fail and every sequence has a known length");
+    1 + size.bytes_written
+}
+
 /// Like [`encode`], but `keep` provides the memory for a short encoding.
 pub(crate) fn encode_with<T: Serialize>(value: &T, mut keep: impl FnMut(&[u8]) -> Bytes) -> Bytes {
     encode_as(PROTOCOL_VERSION, value, &mut keep)

@@ -38,6 +38,20 @@ async fn pipelines_that_exceed_the_request_limit_together_are_slowed_down_not_re
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_largest_value_of_each_type_can_be_written_and_retried() {
+    let cluster = Cluster::start_alone(3).await;
+    cluster.until_all_see_each_other().await;
+    let value = vec![b'x'; (8 << 20) - 64];
+    for (command, reply) in [("SET string", "+OK"), ("HSET hash field", ":1"), ("RPUSH list", ":1")] {
+        let line = format!("TW.ID {} -- {command}", Client::new_op_id());
+        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).chain([&value[..]]).collect();
+        for number in 1..=2 {
+            assert_eq!(patient(&cluster, number).await.ask(&words).await, reply, "{command} at n{number}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn large_reads_stop_when_their_client_disconnects_and_complete_when_it_stays() {
     const VALUE_BYTES: usize = 8 << 20;
     let cluster = Cluster::start_alone(5).await;

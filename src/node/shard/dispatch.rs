@@ -16,6 +16,7 @@ use crate::node::replies::{REPLIES, ReplyRow};
 use crate::node::scrub::scrubber::read_once;
 use crate::storage::StoreError;
 use crate::wire::carriers::abridged;
+use crate::wire::codec;
 use crate::wire::control::{HandoverBody, HandoverMessage};
 use crate::wire::increments::Increments;
 use crate::wire::message::{Body, Fence, Kept, LogRow, PeerMessage, Reading, Refusal, RepairRow, Role, Rows, Scope};
@@ -369,7 +370,7 @@ impl Shard {
             Some(op_id) => (None, Replica::recorded_reply(overlay, partition, op_id)?.map(ReplyRow::of_record)),
             None => (op_id, None),
         };
-        let op_known = match op_id {
+        let mut op_known = match op_id {
             Some(op_id) => self.replica.earlier_attempt(overlay, partition, op_id, owner)?,
             None => None,
         };
@@ -395,6 +396,12 @@ impl Shard {
         } else {
             Rows::Hinted { deltas: self.hints.of_key(overlay, partition, &key)? }
         };
+        // Log entries repeat the values in the rows. Those that do not fit beside them count as trimmed.
+        if let Some(entries) = op_known.as_mut().filter(|_| owner)
+            && codec::encoded_len(&(&rows, &*entries)) > self.options.message_bytes_max
+        {
+            entries.clear();
+        }
         let is_bootstrapping = owner && self.replica.is_bootstrapping(overlay, partition)?;
         let mixed = owner && op_id.is_some() && scope == Scope::Text && self.replica.mask(overlay, &key)?.is_mixed();
         Ok(Reading { rows, op_known, novice: is_bootstrapping, mixed })

@@ -20,6 +20,7 @@ mod garbage;
 mod groups;
 mod health;
 mod indexes;
+mod large_values;
 mod late_attempts;
 mod limits;
 mod lists;
@@ -73,6 +74,7 @@ use crate::ring::record::tests::layout;
 use crate::ring::record::{LATEST_VERSION, Record};
 use crate::ring::view::View;
 use crate::storage::{self, Batch, MemoryStore, Space, Storage, StoreError, Visitor};
+use crate::wire::codec::encoded_len;
 use crate::wire::control::HandoverBody;
 use crate::wire::message::{Body, Refusal};
 use crate::wire::shard_message::Message;
@@ -195,6 +197,8 @@ struct Cluster {
     requests: u64,
     answers: BTreeMap<RequestTicket, (Response, Proof)>,
     pages: Vec<ScanPage>,
+    /// The size of the largest read reply or repair so far, in bytes.
+    largest_rows: usize,
     /// The keyspace events of all nodes.
     notices: Vec<&'static str>,
     /// The errors of scans, if the test expects any.
@@ -260,6 +264,7 @@ impl Cluster {
             requests: 0,
             answers: BTreeMap::new(),
             pages: Vec::new(),
+            largest_rows: 0,
             notices: Vec::new(),
             scan_errors: None,
         };
@@ -352,6 +357,9 @@ impl Cluster {
             }
         }
         for Outgoing { to, epoch, traffic, message } in out.sends {
+            if let Some(body @ (Body::ReadReply { .. } | Body::Repair { .. })) = message.body() {
+                self.largest_rows = self.largest_rows.max(encoded_len(body));
+            }
             let is_lost = matches!(&message, Message::Handover(handover) if match handover.body {
                 HandoverBody::Compare(_) | HandoverBody::State(_) => !self.compares_ids,
                 HandoverBody::Snapshot(_) => self.worker.is_none(),

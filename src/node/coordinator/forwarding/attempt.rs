@@ -24,6 +24,9 @@ use crate::wire::message::Ticket;
 const RESENDS_MAX: u8 = 8;
 /// How long a sender still awaits a reply that the owner has reported as lost. The report may have overtaken the reply.
 const OVERTAKEN_US: u64 = 5_000;
+/// What each whole MiB of a request adds to its first lease. Probes and renewals queue behind the payload, and a second
+/// attempt would compete with it for the link.
+const MEBIBYTE_US: u64 = 100_000;
 
 /// The rule by which a request leaves its owner.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
@@ -176,7 +179,9 @@ impl Coordinator {
             }
         };
         let (way, patience_us) = (Way { peer: to, hop, partition: running.partition }, self.peers.patience_us(to));
-        let lease_us = self.lease_end_us(cx, running, to, now_us + (patience_us << lapses));
+        let sending_us = (running.request.op.payload_bytes() as u64 >> 20) * MEBIBYTE_US;
+        let least_us = (patience_us << lapses) + sending_us.min(running.remaining_us(cx) / 3);
+        let lease_us = self.lease_end_us(cx, running, to, now_us + least_us);
         let times = self.clocks.translate(to, now_us).zip(self.clocks.translate(to, lease_us));
         if times.is_none() || lapses > 0 {
             way.ask_clock(cx);

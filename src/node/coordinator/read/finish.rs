@@ -121,7 +121,8 @@ impl Coordinator {
                 .filter(|delta| delta.op_id == Some(op_id))
                 .reduce(|one, other| if rounds(&other) > rounds(&one) { other } else { one });
             if known.is_some() || hinted.is_some() {
-                let known = known.unwrap_or_default();
+                let mut known = known.unwrap_or_default();
+                known.fit_in_message(cx, &held);
                 let is_told = !known.entries.is_empty() || hinted.is_some();
                 let doubts_log =
                     cx.options.planted == InjectedBug::LoggedRemovalsDoubted && held.len() < cx.view.owner_count();

@@ -595,6 +595,10 @@ impl Coordinator {
                 }
             }
             Err(_) if is_reread => return self.restart(cx, running, Restart::DigestsInsufficient),
+            // A fallback node has a hint for every write, so the size of its reply says nothing about that of the key.
+            Err(Refusal::TooLarge { .. }) if place.is_some() => {
+                reads.failed.insert(from);
+            }
             // Handle this like a key that is too large on the local replica.
             Err(Refusal::TooLarge { .. })
                 if running.needs.handling == Handling::DeletesAll

@@ -1,5 +1,6 @@
 //! Answers the retry of an operation that was already applied, without applying it again.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::data::clock::Hlc;
@@ -23,6 +24,7 @@ use crate::node::types::facts::Found;
 use crate::node::types::traces::Traces;
 use crate::storage::StoreError;
 use crate::wire::carriers::first_reply::take_latest_reply;
+use crate::wire::codec;
 use crate::wire::message::{Collection, LogRow, Refusal, Scope};
 
 /// The most rows of a collection that a retry replicates whole.
@@ -37,9 +39,21 @@ pub(in crate::node::coordinator) struct EarlierAttempt {
 }
 
 impl EarlierAttempt {
-    pub fn hear(&mut self, from: NodeId, entries: Vec<LogRow>) {
+    pub fn hear(&mut self, from: NodeId, mut entries: Vec<LogRow>) {
         self.reporters.insert(from);
+        let heard: BTreeMap<Dot, &LogRow> = self.entries.iter().map(|entry| (entry.dot, entry)).collect();
+        entries.retain(|entry| heard.get(&entry.dot) != Some(&entry));
         self.entries.extend(entries);
+    }
+
+    /// Treats log entries that exceed one message as trimmed, if the rows of a reporter (`held`) can take their place.
+    /// For example, two attempts of a `SET` each have an entry with the value, but the merged rows hold it once.
+    pub fn fit_in_message(&mut self, cx: &RequestContext, held: &[(NodeId, ReplicaRows)]) {
+        if held.iter().any(|(node, _)| self.reporters.contains(*node))
+            && codec::encoded_len(&self.entries) > cx.options.message_bytes_max
+        {
+            self.entries.clear();
+        }
     }
 
     /// Returns true if the owners' replies (`held`) may not show all entries that the operation has removed, and an owner

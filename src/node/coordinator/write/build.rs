@@ -568,10 +568,13 @@ fn check_limits(cx: &RequestContext, delta: &Delta, others: &Object) -> Result<(
 }
 
 /// Returns true if a delta with several entries takes more than half of a message. The other half is reserved for
-/// sending the write again with a corrected timestamp or expiry, which may repeat every entry.
+/// sending the write again with a corrected timestamp or expiry, which may repeat every entry. One value of any
+/// allowed size passes with the small rows that accompany it, such as a retry's marker.
 pub(super) fn is_too_large(delta: &Delta, message_bytes_max: usize) -> bool {
+    const COMPANIONS_BYTES_MAX: usize = 16 << 10;
     let entries = delta.mutations.iter().map(|mutation| mutation.effects.len()).sum::<usize>();
-    entries > 1 && delta.bytes() > message_bytes_max / 2
+    let one_value = || delta.key.bytes.len() + payload_sizes(delta).max().unwrap_or(0) + COMPANIONS_BYTES_MAX;
+    entries > 1 && delta.bytes() > message_bytes_max / 2 && delta.bytes() > one_value()
 }
 
 fn payload_sizes(delta: &Delta) -> impl Iterator<Item = usize> {
