@@ -1,6 +1,7 @@
 //! Writes of the largest allowed value, of which a message holds only one copy.
 
 use super::*;
+use crate::data::consistency::Level;
 
 /// Returns a cluster with a fallback node, in which only requests move data, and a `SET` of 8 MiB with the reply that reads it.
 fn large_set() -> (Cluster, Request, Reply) {
@@ -22,7 +23,8 @@ fn a_retry_replicates_the_value_in_messages_that_fit() {
         cluster.cut.clear();
         // The second retry finds the write at every owner.
         for _ in 0..2 {
-            let retry = Request { fresh: false, consistency: Consistency::ALL, ..request.clone() };
+            let consistency = Consistency { read: Level::All, write: Level::All, ..Consistency::default() };
+            let retry = Request { fresh: false, consistency, ..request.clone() };
             let response = cluster.call(next, retry, Terms::default()).0;
             assert!(response.result.is_ok() && response.receipt.duplicate, "{response:?}");
         }
