@@ -48,19 +48,26 @@ impl Section {
 
     /// Splits a field name into its section and its name there. Returns `None` for a field outside lists and streams.
     pub fn split(field: &[u8]) -> Option<(Self, &[u8])> {
-        let rest = field.strip_prefix(RESERVED)?;
-        let section = match rest {
-            [b'l', ..] => Self::LIST,
-            [b't', b'e', ..] => Self::ENTRIES,
-            [b't', b'h', ..] => Self::HEAD,
-            [b't', b'g', ..] => Self::GROUPS,
-            [b't', _, group @ ..] => {
-                Self(rest.get(..6 + u32::from_be_bytes(*group.first_chunk()?) as usize)?.to_vec().into())
-            }
-            _ => return None,
+        let (section, name) = Self::split_bytes(field)?;
+        let section = match section {
+            b"l" => Self::LIST,
+            b"te" => Self::ENTRIES,
+            b"th" => Self::HEAD,
+            b"tg" => Self::GROUPS,
+            _ => Self(section.to_vec().into()),
         };
-        let name = &rest[section.0.len()..];
         Some((section, name))
+    }
+
+    /// Like [`Self::split`], without copying a group's name.
+    pub fn split_bytes(field: &[u8]) -> Option<(&[u8], &[u8])> {
+        let rest = field.strip_prefix(RESERVED)?;
+        rest.split_at_checked(match rest {
+            [b'l', ..] => 1,
+            [b't', b'e' | b'h' | b'g', ..] => 2,
+            [b't', _, group @ ..] => 6 + u32::from_be_bytes(*group.first_chunk()?) as usize,
+            _ => return None,
+        })
     }
 
     /// Returns the group whose pending entries or consumers this section holds.

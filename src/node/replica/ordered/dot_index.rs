@@ -40,8 +40,11 @@ pub(super) fn dots_in(row: Option<&Row>) -> SmallVec<[Dot; 2]> {
     if let Some(Row::Field(values)) = row { values.iter().map(|value| value.dot).collect() } else { SmallVec::new() }
 }
 
+/// The dot of each writer's first entry, sorted.
+type Firsts = SmallVec<[Dot; 4]>;
+
 /// Makes `dot` its writer's first one, unless an earlier one is known.
-fn note_first(firsts: &mut Vec<Dot>, dot: Dot) {
+fn note_first(firsts: &mut Firsts, dot: Dot) {
     match firsts.binary_search_by_key(&dot.incarnation, |first| first.incarnation) {
         Ok(at) => firsts[at] = firsts[at].min(dot),
         Err(at) => firsts.insert(at, dot),
@@ -64,7 +67,7 @@ impl Replica {
         changed: &[(Bytes, Bytes)],
     ) -> Result<(), StoreError> {
         let head = self.writers_head(overlay, prefix)?;
-        let (mut firsts, mut removed_firsts) = (head.writers().to_vec(), Vec::<Dot>::new());
+        let (mut firsts, mut removed_firsts) = (Firsts::from_slice(head.writers()), Firsts::new());
         for (id, at) in changed {
             let old = dots_in(self.scores.take_former_row(overlay, at)?.as_ref());
             let new = dots_in(get_row(overlay, at)?.as_ref());
@@ -83,7 +86,8 @@ impl Replica {
                 note_first(&mut firsts, next);
             }
         }
-        if firsts != head.writers() {
+        if firsts.as_slice() != head.writers() {
+            let firsts = firsts.into_vec();
             match section_start(prefix, WRITERS) {
                 header if firsts.is_empty() => overlay.delete(Space::Meta, header),
                 header => overlay.put(Space::Meta, header, self.arena.encode(&firsts)),
@@ -96,14 +100,16 @@ impl Replica {
 
 /// Returns the index entries that the rows of one key imply, for the simulator to compare with the stored ones.
 pub(super) fn implied_by(prefix: &[u8], object: &Object) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let (mut entries, mut firsts) = (Vec::new(), Vec::new());
+    let (mut entries, mut firsts) = (Vec::new(), Firsts::new());
     for (id, row) in object.rows.iter().filter_map(|(path, row)| Some((Section::ENTRIES.name_at(path)?, row))) {
         for dot in dots_in(Some(row)) {
             entries.push((dot_key(prefix, dot).to_vec(), id.to_vec()));
             note_first(&mut firsts, dot);
         }
     }
-    entries.extend((!firsts.is_empty()).then(|| (section_start(prefix, WRITERS), codec::encode(&firsts).to_vec())));
+    entries.extend(
+        (!firsts.is_empty()).then(|| (section_start(prefix, WRITERS), codec::encode(&firsts.as_slice()).to_vec())),
+    );
     entries
 }
 

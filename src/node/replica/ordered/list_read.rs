@@ -12,7 +12,7 @@ use crate::data::context::{Context, Interval};
 use crate::data::id::Dot;
 use crate::data::list::End;
 use crate::data::op::Key;
-use crate::data::path::{Component, Path, key_prefix, lookup_key, row_key};
+use crate::data::path::{Component, Path, key_prefix, lookup_key};
 use crate::data::row::{Generation, Row};
 use crate::data::section::Section;
 use crate::node::injected_bugs::InjectedBug;
@@ -108,7 +108,13 @@ impl Replica {
                 }
             }
             let is_current = |entry: &ListEntry| !changed.contains(&entry.id);
-            if stretch.after.is_none() && stretch.part.until.is_none() && count <= END_ENTRIES_MAX {
+            let is_unbounded = stretch.after.is_none() && stretch.part.until.is_none();
+            if is_unbounded && count == 2 && stretch.from == End::Right && *section != Section::LIST {
+                // The header names the last entry, and its other end shows that there are more. A list scans instead,
+                // because a pop needs the neighbour as the new end.
+                let ends = chain.ends.iter().rev().flatten().take(chain.length.min(2) as usize);
+                entries.extend(ends.map(|id| ListEntry { id: id.clone(), value: Bytes::new() }));
+            } else if is_unbounded && count <= END_ENTRIES_MAX {
                 let outermost = self.scores.ends.read(overlay, indexed, chain, stretch.from, count)?;
                 entries.extend(outermost.iter().take(count).filter(|entry| is_current(entry)).cloned());
             } else {
@@ -147,7 +153,7 @@ impl Replica {
         let path = stretch.part.section.path(id);
         let row: Option<Row> = match copy {
             Some(copy) => Some(decode(copy, "a row")?),
-            None => self.row(overlay, &row_key(prefix, &path))?,
+            None => self.row(overlay, &lookup_key(prefix, &path))?,
         };
         rules.cover(overlay, prefix, row.as_ref().map(|row| (&path, row)))?;
         let rules = &rules.known;

@@ -260,7 +260,7 @@ fn pending_rows<'a>(overlay: &'a Overlay, within: &'a [u8], start: &'a [u8]) -> 
     overlay.written_keys(Space::Rows, within).filter_map(move |at| {
         let (_, Component::Field, field) = split_row_key(at)? else { return None };
         field.strip_prefix(RESERVED)?.strip_prefix(start)?;
-        let (_, name) = Section::split(field)?;
+        let (_, name) = Section::split_bytes(field)?;
         let at = list_index::shareable(&[at]);
         Some((at.slice(at.len() - name.len()..), at))
     })

@@ -23,9 +23,9 @@ LPUSH           1         9      1        9          120
 LPOP            1         9      3       12          140
 MULTI           1         9      0        6          140
 EVAL            1         9      0        3          120
-XADD            1         9      1       12          140
+XADD            1         9      1       12          120
 XRANGE          1         2      1        0          130
-XREADGROUP      1         9      3       15          280
+XREADGROUP      1         9      3       15          250
 ";
 
 /// The number of clients whose commands share a batch.
