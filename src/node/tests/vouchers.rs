@@ -7,6 +7,8 @@ use crate::data::consistency::{Consistency, Level};
 use crate::data::list::{End, ListOp};
 use crate::data::op::{Op, Reply, Response};
 use crate::data::sorted::{ScoreRule, SortedOp};
+use crate::data::stream::{NewId, StreamId, StreamOp};
+use crate::data::stream_group::{GroupAction, GroupOp, GroupReply};
 use crate::data::terms::Terms;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
@@ -62,6 +64,26 @@ fn a_forwarded_pop_takes_one_round_trip_on_a_busy_key_and_two_on_an_idle_one() {
             assert_eq!((result, receipt.owners(), round_trips), (Ok(popped(value)), 2, expected));
         }
     }
+}
+
+#[test]
+fn a_forwarded_delivery_takes_one_round_trip_unless_its_reply_is_large() {
+    let op = |action| GroupOp { group: "g".into(), action }.into_op();
+    let mut cluster = Cluster::distant();
+    cluster.run(0, "k", op(GroupAction::Create { start: None, entries_read: None, makes_stream: true }));
+    for (ms, bytes) in [(1, 1), (2, 1), (3, 8 << 10)] {
+        let (id, fields) = (NewId::Exact(StreamId { ms, seq: 0 }), vec!["f".into(), "v".repeat(bytes).into()]);
+        cluster.run(0, "k", StreamOp::Add { id, fields, if_exists: false, trim: None }.into_op());
+    }
+    cluster.wait(1);
+    let [_, small, large] = [1, 2, 3].map(|ms: u64| {
+        let read = op(GroupAction::Read { consumer: "c".into(), count: 1, no_ack: false });
+        let (response, round_trips) = cluster.timed(1, read, Consistency::default());
+        let reply = GroupReply::of(&response.result.unwrap());
+        assert!(matches!(reply, Some(GroupReply::Delivered { entries, .. }) if entries[0].id.ms == ms));
+        round_trips
+    });
+    assert_eq!((small, large), (1, 2));
 }
 
 #[test]

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::confirmation::may_confirm;
 use crate::data::consistency::Receipt;
 use crate::data::context::{Context, Interval};
+use crate::data::extended::reply_payload;
 use crate::data::id::{Dot, NodeId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::op::{Reply, Response};
@@ -103,7 +104,7 @@ pub(in crate::node::coordinator) fn is_small(reply: &Reply) -> bool {
         Reply::Pairs(pairs) => (pairs.len(), pairs.iter().map(|(name, value)| name.len() + value.len()).sum()),
         Reply::Value(value) => (1, value.as_ref().map_or(0, |value| value.len())),
         Reply::Integer(_) | Reply::Bool(_) => (0, 0),
-        _ => return false,
+        _ => return reply_payload(reply).is_some_and(|(_, payload)| payload.len() <= EARLY_BYTES_MAX),
     };
     count.max(bytes) <= EARLY_BYTES_MAX
 }
