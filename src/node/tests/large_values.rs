@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::data::consistency::Level;
+use crate::data::op::DeadlineCondition;
 
 /// Returns a cluster with a fallback node, in which only requests move data, and a `SET` of 8 MiB with the reply that reads it.
 fn large_set() -> (Cluster, Request, Reply) {
@@ -32,6 +33,44 @@ fn a_retry_replicates_the_value_in_messages_that_fit() {
         let read = cluster.request("k", Op::Get, Consistency::ONE);
         assert!(cluster.call(2, read, Terms::default()).0.result == Ok(value), "the third owner lacks the value");
     }
+}
+
+fn set_field(name: &'static str, bytes: usize) -> Op {
+    Op::HashSet { fields: vec![(name.into(), vec![b'x'; bytes].into())], absent_only: false }
+}
+
+/// Stores a write on the first owner only, retries it at the second, and then cuts the first owner off.
+fn retry_at_second_owner(cluster: &mut Cluster, request: Request) {
+    let around_first: BTreeSet<_> = (1..4).flat_map(|other| [(0, other), (other, 0)]).collect();
+    cluster.cut = around_first.clone();
+    cluster.call(0, Request { consistency: Consistency::ONE, ..request.clone() }, Terms::default()).0.result.unwrap();
+    cluster.cut.clear();
+    let consistency = Consistency { read: Level::All, write: Level::All, ..Consistency::default() };
+    let response = cluster.call(1, Request { fresh: false, consistency, ..request }, Terms::default()).0;
+    assert!(response.result.is_ok() && response.receipt.duplicate, "{response:?}");
+    cluster.cut = around_first;
+}
+
+#[test]
+fn a_retry_removes_the_collection_that_its_value_has_replaced() {
+    let (mut cluster, request, _) = large_set();
+    cluster.run(0, "k", set_field("old", 1));
+    retry_at_second_owner(&mut cluster, request);
+    assert_eq!(cluster.run(2, "k", Op::Kinds), Reply::Kinds(vec![crate::data::op::Kind::String]));
+}
+
+#[test]
+fn a_retried_field_outlives_the_expiry_that_its_first_coordinator_missed() {
+    let (mut cluster, ..) = large_set();
+    cluster.run(0, "k", set_field("old", 1));
+    cluster.isolate(Some(0));
+    let at_ms = Some(cluster.now.wall_ms + 100);
+    cluster.run(1, "k", Op::SetDeadline { at_ms, condition: DeadlineCondition::Always });
+    cluster.isolate(None);
+    let request = cluster.request("k", set_field("new", (8 << 20) - 64), Consistency::default());
+    retry_at_second_owner(&mut cluster, request);
+    let Reply::Pairs(fields) = cluster.run(2, "k", Op::HashAll) else { panic!("a hash") };
+    assert_eq!(Vec::from_iter(fields.into_iter().map(|(name, _)| name)), ["new"]);
 }
 
 #[test]

@@ -132,7 +132,8 @@ impl Coordinator {
                         None => self.finish(cx, running, Err(removals_lost())),
                     };
                 }
-                if let Some(whole) = unread_collection(cx, &running, &scope)
+                let is_mixed = mixed || owner && cx.replica.mask(cx.overlay, &running.request.key)?.is_mixed();
+                if let Some(whole) = unread_collection(cx, &running, &scope, is_mixed)
                     && known.is_only_in_rows(op_id, &object, hinted.as_ref())
                     && !known.is_at_all_owners(cx, &running)
                 {

@@ -102,13 +102,16 @@ impl EarlierAttempt {
 
 /// Returns the scope of the whole collection if the pre-read (`scope`) has chosen a part of it by position. The first attempt
 /// may have chosen another part: for example, a pushed element need not be at the list's end any more.
+/// A string's pre-read likewise misses the collection that it has replaced, which an owner may still hold (`is_mixed`).
 pub(in crate::node::coordinator) fn unread_collection(
     cx: &RequestContext,
     running: &InFlightRequest,
     scope: &Scope,
+    is_mixed: bool,
 ) -> Option<Scope> {
     match scope {
         _ if cx.replica.incarnation == Incarnation::SERIAL => None,
+        Scope::Text if is_mixed && running.needs.replaces() => Some(Scope::Everything),
         Scope::Page { from: 0, upto: None, .. } => None,
         Scope::Page { of: Collection::Members, .. } => Some(Scope::AllMembers),
         Scope::Page { .. } => Some(Scope::AllFields),
