@@ -61,7 +61,7 @@ fn a_retry_removes_the_collection_that_its_value_has_replaced() {
 
 #[test]
 fn a_retried_field_outlives_the_expiry_that_its_first_coordinator_missed() {
-    let (mut cluster, ..) = large_set();
+    let mut cluster = Cluster { remember: true, ..large_set().0 };
     cluster.run(0, "k", set_field("old", 1));
     cluster.isolate(Some(0));
     let at_ms = Some(cluster.now.wall_ms + 100);
