@@ -248,7 +248,8 @@ The cluster is in sync when HINTS, LAG and BEHIND are 0 on every node. A fenced 
 for longer than the `horizon` setting and is excluded until it rejoins with an empty data directory.
 
 Exit code 1: a node is down, has a failed store or has a different layout from the others; or the
-cluster has fewer members than replicas, or does not report their number. This also applies after --wait.")]
+cluster has fewer members than replicas, or does not report their number.
+With --wait, the exit code is 0 once the cluster has reached the requested state.")]
 pub struct StatusArgs {
     #[command(flatten)]
     pub connect: ConnectArgs,

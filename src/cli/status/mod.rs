@@ -2,6 +2,7 @@
 //!
 //! The exit code is 1 if a node does not reply, has a failed store, or has a different layout from the majority, or if
 //! the cluster has fewer members than replicas or does not report their number. Scripts need not parse the table.
+//! With `--wait`, the exit code reports only whether the cluster reached the requested state.
 
 mod json;
 mod partition;
@@ -64,7 +65,8 @@ pub(super) async fn run_as_given(args: StatusArgs) -> Result<ExitCode, CliError>
     };
     emit(args.connect.output, || cluster.text_with(Some(&versions)), || versions.added_to(cluster.json(), &cluster))?;
     client.close();
-    Ok(exit_code(versions.is_well(&cluster)))
+    // Scripts wait after an eviction or a recovery, before they add the nodes that restore the missing copies.
+    Ok(exit_code(if args.wait.is_some() { cluster.is_healthy() } else { versions.is_well(&cluster) }))
 }
 
 /// Connects, retrying until the deadline `until` while no node replies, since the cluster may still be starting.
