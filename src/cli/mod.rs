@@ -172,7 +172,7 @@ fn run(verb: Verb, matches: &ArgMatches) -> Result<ExitCode, CliError> {
             let namespace = args::database::of(matches).unwrap_or_default();
             wait(keys::run_in(&verb, verb.request(), namespace, TermsArgs::of(matches)))
         }
-        Verb::Status(args) => wait(status::run_as_given(args)),
+        Verb::Status(args) => wait(status::run_as_given(args, status::MissingCopies::of(matches))),
         Verb::Scrub(args) => wait(scrub::run_as_given(args)),
         Verb::Faults(args) => wait(faults::run_at(&args, args.verb.connect())),
         Verb::Import(args) => match (import_redis::url_of(matches), args::database::of(matches)) {

@@ -57,9 +57,8 @@ fn the_last_of_three_members_continues_and_fences_the_others() {
         let on_n1 = async |line| cluster.operate(&format!("{line} --connect {}", cluster.node(1).quic)).await;
         told(&on_n1("doctor").await.expect(1).out, &["fail  replication   every key lacks copies", "layout add"]);
         told(&on_n1("status").await.expect(1).out, &["1 member for 3 replicas"]);
-        // Released behavior that scripts rely on: a wait reports missing copies, but succeeds.
-        for line in ["status --wait in-sync", "status --wait level", "status --wait up"] {
-            told(&on_n1(line).await.expect(0).out, &["1 member for 3 replicas"]);
+        for (line, code) in [("status --wait in-sync", 1), ("status --wait up", 1), ("status --wait level", 0)] {
+            told(&on_n1(line).await.expect(code).out, &["1 member for 3 replicas"]);
         }
         assert_eq!(cluster.metric(1, "copies_missing").await, 2);
 

@@ -248,8 +248,8 @@ The cluster is in sync when HINTS, LAG and BEHIND are 0 on every node. A fenced 
 for longer than the `horizon` setting and is excluded until it rejoins with an empty data directory.
 
 Exit code 1: a node is down, has a failed store or has a different layout from the others; or the
-cluster has fewer members than replicas, or does not report their number.
-With --wait, the exit code is 0 once the cluster has reached the requested state.")]
+cluster has fewer members than replicas, or does not report their number. This also applies after --wait,
+but --wait level accepts fewer members than replicas.")]
 pub struct StatusArgs {
     #[command(flatten)]
     pub connect: ConnectArgs,
@@ -281,7 +281,7 @@ pub struct ScrubArgs {
 pub enum StatusWait {
     /// Every node replies and is healthy
     Up,
-    /// Every node is up, and all owners have every write from before the command (alias: in-sync)
+    /// Every node is up, and all owners have every write from before the command (in-sync: and no copy is missing)
     #[value(alias = "in-sync")]
     Level,
 }

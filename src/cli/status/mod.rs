@@ -2,7 +2,7 @@
 //!
 //! The exit code is 1 if a node does not reply, has a failed store, or has a different layout from the majority, or if
 //! the cluster has fewer members than replicas or does not report their number. Scripts need not parse the table.
-//! With `--wait`, the exit code reports only whether the cluster reached the requested state.
+//! Only `--wait level` accepts fewer members than replicas.
 
 mod json;
 mod partition;
@@ -13,6 +13,7 @@ mod versions;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::ArgMatches;
 use tokio::time::Instant;
 
 pub(super) use self::serial::SerialObstacle;
@@ -37,13 +38,30 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// `--wait` names the members that do not answer once it has waited this long. They may merely be starting.
 const QUIET_WAIT: Duration = Duration::from_secs(2);
 
+/// Whether a cluster with fewer members than replicas fails the command.
+#[derive(Clone, Copy)]
+pub(super) enum MissingCopies {
+    Fail,
+    /// A script waits for the remaining owners after an eviction, before it adds the nodes that restore the copies.
+    Accepted,
+}
+
+impl MissingCopies {
+    /// Tells `--wait level` from `--wait in-sync`, for which the released [`StatusWait`] has one variant.
+    pub(super) fn of(matches: &ArgMatches) -> Self {
+        let states = matches.subcommand_matches("status").and_then(|status| status.get_raw("wait"));
+        if states.is_some_and(|mut states| states.any(|state| state == "level")) { Self::Accepted } else { Self::Fail }
+    }
+}
+
 /// Prints the cluster's status. With `--wait`, first polls until the cluster reaches the requested state.
 pub async fn run(args: StatusArgs) -> Result<ExitCode, CliError> {
-    run_as_given(StatusArgs { connect: connect::discovered(&args.connect), ..args }).await
+    let missing = if args.wait == Some(StatusWait::Level) { MissingCopies::Accepted } else { MissingCopies::Fail };
+    run_as_given(StatusArgs { connect: connect::discovered(&args.connect), ..args }, missing).await
 }
 
 /// Like [`run`], with the seeds as given.
-pub(super) async fn run_as_given(args: StatusArgs) -> Result<ExitCode, CliError> {
+pub(super) async fn run_as_given(args: StatusArgs, missing: MissingCopies) -> Result<ExitCode, CliError> {
     let (client, cluster, versions) = match args.wait {
         None => {
             let client = connect::to_seeds(&args.connect, Consistency::default()).await?;
@@ -65,8 +83,10 @@ pub(super) async fn run_as_given(args: StatusArgs) -> Result<ExitCode, CliError>
     };
     emit(args.connect.output, || cluster.text_with(Some(&versions)), || versions.added_to(cluster.json(), &cluster))?;
     client.close();
-    // Scripts wait after an eviction or a recovery, before they add the nodes that restore the missing copies.
-    Ok(exit_code(if args.wait.is_some() { cluster.is_healthy() } else { versions.is_well(&cluster) }))
+    Ok(exit_code(match missing {
+        MissingCopies::Fail => versions.is_well(&cluster),
+        MissingCopies::Accepted => cluster.is_healthy() && versions.copies_missing().is_some(),
+    }))
 }
 
 /// Connects, retrying until the deadline `until` while no node replies, since the cluster may still be starting.
