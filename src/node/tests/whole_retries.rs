@@ -37,7 +37,7 @@ impl Cluster {
         Request { fresh: false, consistency: Consistency::default(), ..first }
     }
 
-    /// Makes the isolated node 0 trim its log, and reconnects that node.
+    /// Makes node 0 trim its log, and reconnects the isolated node.
     fn overflow_log(&mut self) {
         (0..20).for_each(|number| drop(self.run(0, &format!("other {number}"), put("x"))));
         self.wait(15);
@@ -145,6 +145,26 @@ fn a_retry_replicates_all_elements_of_a_push_that_has_left_the_log() {
             cluster.with_replica(node, |replica, overlay| replica.read(overlay, &Key::new("k"), &Scope::AllFields));
         assert_eq!(rows.unwrap().iter().filter(|(path, _)| path.component == Component::Field).count(), 200);
     }
+}
+
+#[test]
+fn a_removal_that_has_left_the_logs_of_a_majority_reads_the_slow_owner_that_its_level_needs() {
+    let mut cluster = Cluster { remember: true, ..Cluster::new() };
+    for node in 0..2 {
+        let options = ShardOptions { log_entries_max: 4, ..ShardOptions::new(cluster.nodes[node].0) };
+        cluster.nodes[node] = cluster.boot(options);
+        cluster.wait(5);
+    }
+    cluster.run(0, "k", add());
+    cluster.wait(1);
+    (cluster.repairs, cluster.isolated) = (false, Some(2));
+    let first = cluster.request("k", Op::SetRemove { members: vec![Bytes::from("a")] }, Consistency::default());
+    assert_eq!(cluster.call(0, first.clone(), Terms::default()).0.result, Ok(Reply::Integer(1)));
+    cluster.overflow_log();
+    cluster.stalled = Some((2, cluster.now.mono_us + 300_000));
+    let consistency = Consistency { write: Level::All, ..Consistency::ONE };
+    let response = cluster.call(0, Request { fresh: false, consistency, ..first }, Terms::default()).0;
+    assert_eq!((response.result, cluster.members_at(2)), (Ok(Reply::Integer(1)), MEMBERS.len() - 1));
 }
 
 #[test]

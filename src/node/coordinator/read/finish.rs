@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 use super::abridged;
 use super::decision::{Merged, ReadDecision, merge_replies};
 use super::gather::has_too_many_entries;
+use super::level::Breadth;
 use super::merge;
 use super::merge::{MissedRemovals, ReplicaRows};
 use super::phase::ReadPhase;
@@ -21,7 +22,7 @@ use crate::node::coordinator::confirm::unshared;
 use crate::node::coordinator::errors::{effect_lost, removals_lost, too_many_entries};
 use crate::node::coordinator::request::{InFlightRequest, ProbeState};
 use crate::node::coordinator::restart::Restart;
-use crate::node::coordinator::retry::duplicate::{is_too_large_to_send, unread_collection};
+use crate::node::coordinator::retry::duplicate::{is_too_large_to_send, needs_any_of, unread_collection};
 use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::read_repair::MissingRows;
@@ -155,6 +156,13 @@ impl Coordinator {
                     let reason =
                         if running.confirmed.is_some() { Restart::Unconfirmed } else { Restart::DigestsInsufficient };
                     return self.restart(cx, running, reason);
+                }
+                if !is_told && running.needs.has_pre_read() {
+                    let unread = known.unread_owners(cx, &running, &held);
+                    if running.breadth == Breadth::ReadLevel && needs_any_of(cx, &running, &unread) {
+                        return self.restart(cx, running, Restart::Widen(Breadth::WriteLevel));
+                    }
+                    running.uncounted = unread;
                 }
                 let surplus = if is_told { MissedRemovals::default() } else { MissedRemovals::new(&held, &object) };
                 return self.answer_duplicate(cx, running, object, owner, known.entries, hinted, surplus);

@@ -78,6 +78,18 @@ impl EarlierAttempt {
             && !write_quorum(cx, running).met(&applied)
     }
 
+    /// Returns the owners that are up, but have neither reported the operation nor shown their rows (`held`). Such an owner
+    /// would acknowledge the merged rows and keep an entry that the operation has removed, because no reply names that entry.
+    pub fn unread_owners(
+        &self,
+        cx: &RequestContext,
+        running: &InFlightRequest,
+        held: &[(NodeId, ReplicaRows)],
+    ) -> Vec<NodeId> {
+        let is_read = |node: NodeId| self.reporters.contains(node) || held.iter().any(|(other, _)| *other == node);
+        cx.view.owners(running.partition).filter(|node| cx.view.is_up(*node) && !is_read(*node)).collect()
+    }
+
     /// Returns true if neither a log entry nor `hint` holds the attempt that counts, so that the retry replicates rows.
     pub fn is_only_in_rows(&self, op_id: OpId, object: &Object, hint: Option<&Delta>) -> bool {
         let Some(winner) = object.winner(OperationTag::of(op_id)) else {
@@ -98,6 +110,17 @@ impl EarlierAttempt {
         let applied: NodeMap<Ack> = owners.map(|node| (node, ack(cx, node, None, true))).collect();
         write_quorum(cx, running).met(&applied)
     }
+}
+
+/// Returns true if `owners` is not empty, and the other owners that are up cannot meet the request's write level.
+pub(in crate::node::coordinator) fn needs_any_of(
+    cx: &RequestContext,
+    running: &InFlightRequest,
+    owners: &[NodeId],
+) -> bool {
+    let others = cx.view.write_owners(running.partition).filter(|node| cx.view.is_up(*node) && !owners.contains(node));
+    let acks: NodeMap<Ack> = others.map(|node| (node, ack(cx, node, None, true))).collect();
+    !owners.is_empty() && !write_quorum(cx, running).met(&acks)
 }
 
 /// Returns the scope of the whole collection if the pre-read (`scope`) has chosen a part of it by position. The first attempt
