@@ -37,7 +37,7 @@ const STALL_US: u64 = 250_000;
 /// would carry the reply.
 const LINK_BYTES_MAX: usize = 8 << 20;
 /// How long a read from a coordinator may be queued on this replica because its expected reply is large. Such a read
-/// carries no timeout of its own, so this equals the default request timeout.
+/// carries no timeout of its own, so this equals the default request timeout. A coordinator with more time asks again.
 const REPLICA_READ_WAIT_US: u64 = 2_000_000;
 /// The reply bytes reserved for a peer's read are released if the read has had no reply for this long, as happens to a
 /// duplicate that the shard ignored.
@@ -552,7 +552,12 @@ impl Lane {
         }
         let is_cancelled = |read: &LargeRead| matches!(read, LargeRead::Client(client) if client.is_cancelled());
         for read in self.admission.large.remove(now.mono_us, is_cancelled) {
-            self.refuse_large(now, read, out);
+            match read {
+                LargeRead::Peer(received) if !received.message.is_forward() => {
+                    self.refuse_peer(received, Refusal::Busy { cause: EXPIRED.into() }, out);
+                }
+                read => self.refuse_large(now, read, out),
+            }
         }
     }
 

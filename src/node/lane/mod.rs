@@ -32,6 +32,7 @@ use crate::wire::peer_frame::PeerFrame;
 use crate::wire::shard_message::Message;
 use parked::Parked;
 
+/// Coordinators match on this text, so it must never change.
 pub(crate) const EXPIRED: &str = "the request expired or was cancelled in the queue; it was not executed";
 pub(super) const DISK_LOW: &str = "the disk is nearly full: free some space";
 pub(super) const NOT_SENT: &str = "the request was not sent";

@@ -1,8 +1,9 @@
-//! Writes of the largest allowed value, of which a message holds only one copy.
+//! Reads and writes of the largest allowed value, of which a message holds only one copy.
 
 use super::*;
 use crate::data::consistency::Level;
 use crate::data::op::DeadlineCondition;
+use crate::node::lane::EXPIRED;
 
 /// Returns a cluster with a fallback node, in which only requests move data, and a `SET` of 8 MiB with the reply that reads it.
 fn large_set() -> (Cluster, Request, Reply) {
@@ -81,4 +82,39 @@ fn a_forward_waits_for_its_payload_to_arrive() {
     cluster.stalled = Some((0, cluster.now.mono_us + 300_000));
     let response = cluster.call(3, request, Terms::default()).0;
     assert_eq!((response.result.is_ok(), cluster.count("forward_retries_total")), (true, 0));
+}
+
+/// Lets the reads that are on their way from the first node expire in their replicas' queues, and returns their number.
+fn expire_reads(cluster: &mut Cluster) -> usize {
+    let mut count = 0;
+    for ((at_us, _), (node, event)) in std::mem::take(&mut cluster.queue) {
+        match event {
+            Some(Event::Peer(Received { epoch, message, .. })) if matches!(message.body(), Some(Body::Read { .. })) => {
+                let message = message.refused("peer", Refusal::Busy { cause: EXPIRED.into() }).unwrap();
+                let refusal = Received { from: cluster.nodes[node].0, epoch, arrived_us: 0, message };
+                cluster.schedule(at_us, 0, Some(Event::Peer(refusal)));
+                count += 1;
+            }
+            other => cluster.schedule(at_us, node, other),
+        }
+    }
+    count
+}
+
+#[test]
+fn a_read_that_expires_in_the_queues_of_its_replicas_asks_them_again() {
+    let mut cluster = Cluster { repairs: false, ..Cluster::distant() };
+    // The first node misses the write, so it needs the rows of another owner.
+    cluster.isolate(Some(0));
+    cluster.run(1, "k", put("value"));
+    cluster.isolate(None);
+    let request = cluster.request("k", Op::Get, Consistency::default());
+    let ticket = cluster.submit(0, request, Terms::default());
+    let mut expired = 0;
+    for _ in 0..400 {
+        expired += expire_reads(&mut cluster);
+        cluster.tick(1);
+    }
+    assert_eq!(cluster.answer(ticket).0.result, Ok(text("value")));
+    assert!(expired > 2, "only {expired} reads expired");
 }

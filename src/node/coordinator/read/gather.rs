@@ -22,6 +22,7 @@ use crate::node::coordinator::request::{InFlightRequest, ProbeState, REPLY_WAIT_
 use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::{Coordinator, ENTRIES_BYTES_MAX, RequestContext, ack, owners};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::lane::EXPIRED;
 use crate::node::replica::garbage::Omit;
 use crate::node::replica::read;
 use crate::node::types::facts::Reach;
@@ -560,6 +561,13 @@ impl Coordinator {
             self.park(ticket, running);
             return Ok(());
         };
+        // A replica does not know the request's timeout, so it queues a large read only for a fixed time. It has not failed.
+        if matches!(&result, Err(Refusal::Busy { cause }) if cause == EXPIRED) && !running.is_cancelled_read() {
+            self.send_read(cx, from, ticket, &running, &reads, None);
+            running.stage = Stage::Reading(reads);
+            self.park(ticket, running);
+            return Ok(());
+        }
         let is_reread = reads.reread.remove(from);
         match result {
             // The node has another layout, in which it has the other role.
