@@ -86,10 +86,7 @@ fn contended_workloads_are_serial_under_random_faults_that_replay() {
         assert_eq!(results["faults"].as_array().unwrap().len(), faults.len());
         faults
     };
-    let [first, second, third] = std::thread::scope(|scope| {
-        let runs =
-            [(22_700, "locks"), (22_720, "queues"), (22_740, "conflicts")].map(|case| scope.spawn(move || run(case)));
-        runs.map(|run| run.join().unwrap())
-    });
+    // Three clusters at once would leave a small machine no CPU for the requests.
+    let [first, second, third] = [(22_700, "locks"), (22_720, "queues"), (22_740, "conflicts")].map(run);
     assert!(first == second && first == third);
 }
