@@ -31,6 +31,8 @@ pub struct Cluster {
 
 impl Cluster {
     /// Returns the cluster shared by tests that use their own key prefixes. It runs while any test holds it.
+    ///
+    /// A test that writes several MiB at once needs its own cluster: such a write can stall a development build until a takeover.
     pub fn shared() -> Arc<Self> {
         static SHARED: Mutex<Weak<Cluster>> = Mutex::new(Weak::new());
         let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
