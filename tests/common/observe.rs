@@ -59,7 +59,8 @@ impl Cluster {
         until_status("trimmed", longest, client, is_trimmed).await;
     }
 
-    /// Waits until each node of `group` considers exactly the rest of the group up and connected.
+    /// Waits until each node of `group` considers the rest of the group up and connected, and every other node down.
+    /// The link to a killed node closes about a second before the failure detector reports that node.
     pub async fn until_connected(&self, group: &[u16]) {
         for &number in group {
             let wanted: BTreeSet<&str> =
@@ -68,8 +69,9 @@ impl Cluster {
                 let Some((200, body)) = http_get(&self.node(number).http, "/status").await else { return false };
                 let status: serde_json::Value = serde_json::from_str(&body).expect("JSON");
                 let peers = status["peers"].as_array().expect("a list");
-                let up = peers.iter().filter(|peer| peer["up"] == true && peer["connected"] == true);
-                wanted == up.filter_map(|peer| peer["name"].as_str()).collect()
+                let up = peers.iter().filter(|peer| peer["up"] == true);
+                up.clone().all(|peer| peer["connected"] == true)
+                    && wanted == up.filter_map(|peer| peer["name"].as_str()).collect()
             };
             until(&format!("n{number} sees {wanted:?} up"), self.wait_max, is_connected).await;
         }
