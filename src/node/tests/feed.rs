@@ -276,6 +276,37 @@ fn a_rollback_to_disk_snapshots_resets_a_cursor_and_a_restart_does_not() {
 }
 
 #[test]
+fn an_old_disk_beside_an_absent_owner_hides_no_serial_write() {
+    for (absent, old) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
+        for (is_absent_early, pause) in [(false, 0), (false, 30), (true, 0), (true, 30)] {
+            let (cluster, sound) = (&mut Cluster::new(), 3 - absent - old);
+            let mut consumer = Consumer { node: sound, ..Consumer::from_now(cluster) };
+            let write = |cluster: &mut Cluster, key: &str| {
+                cluster.run_with(sound, key, put("v"), super::serial::serial()).0.result.is_ok()
+            };
+            assert!(write(cluster, "first"));
+            let snapshot = cluster.copy_disk(old);
+            cluster.isolate(is_absent_early.then_some(absent));
+            assert!(write(cluster, "forgotten"));
+            consumer.catch_up(cluster);
+            cluster.wait(pause);
+
+            cluster.isolate(Some(absent));
+            cluster.nodes[old].2 = snapshot;
+            cluster.restart(old);
+            cluster.wait(3);
+            // A disk that is exposed as old stops serial commands until the absent owner returns.
+            let has_written = write(cluster, "new");
+            cluster.isolate(None);
+            assert!(has_written || write(cluster, "new"));
+            consumer.catch_up(cluster);
+            let keys = Vec::from_iter(consumer.mirror.keys());
+            assert_eq!(keys, ["first", "forgotten", "new"], "{absent} {old} {is_absent_early} {pause}");
+        }
+    }
+}
+
+#[test]
 fn serial_positions_reset_a_cursor_only_if_all_their_disks_are_lost() {
     for replicas in 1..=3_usize {
         let cluster = &mut with_replicas(replicas);

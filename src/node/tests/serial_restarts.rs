@@ -12,7 +12,7 @@ use crate::wire::counters::{SERIAL_STOPPED, SERIAL_VOTES_WAITING};
 
 impl Cluster {
     /// Starts a node again as after a crash, or after a long stop.
-    fn restart(&mut self, node: usize) {
+    pub(super) fn restart(&mut self, node: usize) {
         let mark = |view: View, other: usize| view.with_up(self.nodes[other].0, self.are_linked(node, other));
         let view = Arc::new((0..self.nodes.len()).fold(self.view.clone(), mark));
         let (id, shard, store) = &mut self.nodes[node];
