@@ -23,7 +23,7 @@ if [ ! -d root ]; then
 	options=(-o "Dir::Etc::SourceList=$PWD/apt/sources.list" -o "Dir::Etc::SourceParts=$PWD/apt/empty"
 		-o "Dir::State::Lists=$PWD/apt/lists" -o "Dir::Cache=$PWD/apt")
 	apt-get -qq "${options[@]}" update
-	go=$(apt-cache "${options[@]}" depends golang-go/unstable | grep -om1 'golang-1\.[0-9]*')
+	go=$(apt-cache "${options[@]}" depends golang-go/unstable | grep -o 'golang-1\.[0-9]*' | sed -n 1p)
 	packages=("$go"-{go,src} golang-github-{redis-go-redis,cespare-xxhash-v2,dgryski-go-rendezvous}-dev)
 	(cd apt && apt-get -qq "${options[@]}" download "${packages[@]}")
 	for package in apt/*.deb; do dpkg-deb -x "$package" apt/root; done
