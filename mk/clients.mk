@@ -10,7 +10,7 @@ CLIENTS_BUILD := $(if $(CLIENTS_PROGRAM),,build)
 CLIENTS_TIDEWATER := $(abspath $(or $(CLIENTS_PROGRAM),$(TARGET_DIR)/debug/tidewater))
 
 .PHONY: setup-clients-js setup-apps setup-apps-php setup-apps-go lint-clients test-apps test-job-faults test-differential
-.PHONY: bench-busy-key bench-jobs
+.PHONY: bench-busy-key bench-jobs bench-refill
 
 lint: lint-clients
 
@@ -58,6 +58,9 @@ test-differential: $(CLIENTS_BUILD) ## send random commands to Tidewater and red
 
 bench-busy-key: bench-build ## rate of each kind of write by 100 clients to one key, with 30 ms round trips (2 minutes)
 	python3 -Bu tests/clients/busy_key.py $(TARGET_DIR)/$(PROFILE)/tidewater $(ARGS)
+
+bench-refill: bench-build ## time to fill an empty node, and the traffic of a full sync (about 4 minutes)
+	python3 -Bu tests/clients/refill.py $(TARGET_DIR)/$(PROFILE)/tidewater
 
 bench-jobs: bench-build setup-clients-js setup-apps ## rate and server CPU of Celery and BullMQ jobs on Tidewater and on Redis (about 10 minutes)
 	@missing=""; command -v redis-server >/dev/null || missing=" redis-server"; $(call install,$$missing)
