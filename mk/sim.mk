@@ -14,5 +14,5 @@ sim: setup-build ## run `tidewater sim ARGS`, optimized and with assertions
 sim-soak: setup-build ## run 10,000 fresh swarm seeds of the simulator, optimized and with assertions (SOAK_SEEDS=N for fewer)
 	cargo run $(FAST_WITH_ASSERTIONS) -- sim --swarm --seeds $(call fresh_seeds,$(SOAK_SEEDS)) $(ARGS)
 
-test-sim: setup-build ## run 2,310 new seeds with their coverage assertions, and detect every injected bug
+test-sim: setup-build ## run 2,730 new seeds with their coverage assertions, and detect every injected bug
 	cargo test $(FAST_WITH_ASSERTIONS) --test sim_full $(ARGS)

@@ -11,6 +11,8 @@ use tidewater::sim::plan::Aim;
 const USUAL: u64 = 300;
 /// Number of new seeds for each focused scenario family.
 const AIMED: u64 = 60;
+/// A plan of the family `tail` has only one fault, which is a kill in one plan of twelve.
+const TAIL: u64 = 240;
 /// Number of new seeds of the swarm plan. `make sim-soak` runs many more.
 const SWARM: u64 = 150;
 
@@ -36,7 +38,7 @@ fn new_seeds_pass() {
 #[test]
 fn new_seeds_of_every_aim_pass() {
     for aim in Aim::ALL.into_iter().filter(|aim| *aim != Aim::Usual) {
-        let summary = run_new_seeds(aim, AIMED);
+        let summary = run_new_seeds(aim, if aim == Aim::Tail { TAIL } else { AIMED });
         // A checker would also pass if every request were refused.
         let paths: &[&str] = match aim {
             Aim::Serial => &["sim_serial_answers", "sim_leaders_ambushed", "units_total", "duplicates_total"],
