@@ -10,7 +10,8 @@ use super::World;
 use super::control::Decided;
 use super::events::Event;
 use crate::data::collect::CollectTree;
-use crate::data::id::{Dot, Incarnation, Partition, StoreId};
+use crate::data::id::{Dot, Incarnation, OpId, Partition, StoreId};
+use crate::data::mutation::Delta;
 use crate::node::backup::{Coverage, HintLease, Inventory, LEASE_US, restore_batch, restored_record};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::serial::inspect_vote;
@@ -19,6 +20,8 @@ use crate::ring::view::View;
 use crate::sim::check::backups::{self, RestoreChecker};
 use crate::sim::check::serial::is_restored_whole;
 use crate::sim::disk::SimDisk;
+use crate::sim::exemption::Exemption;
+use crate::sim::history::End;
 use crate::sim::oracle::{GlobalDot, Knowledge};
 use crate::sim::plan::{Kind, Plan};
 use crate::sim::random::Random;
@@ -46,18 +49,18 @@ pub(crate) fn resizes(seed: u64, plan: &Plan) -> bool {
     plan.replicas == 3 && Random::new(seed).fork("resizes").chance(500_000)
 }
 
-/// Returns the positions of the proposals that a disk's votes hold.
-fn dots_in_votes(disk: &SimDisk) -> Vec<GlobalDot> {
-    let mut dots = Vec::new();
+/// Returns the writes of the proposals that a disk's votes hold.
+fn writes_in_votes(disk: &SimDisk) -> Vec<(Partition, Delta)> {
+    let mut writes = Vec::new();
     let scanned = disk.scan(Space::Meta, &[], &[u8::MAX], &mut |key, value| {
         if let Some((partition, vote, _)) = inspect_vote(key, value) {
             let deltas = vote.accepted.iter().flat_map(|proposal| proposal.deltas.iter());
-            dots.extend(deltas.flat_map(|delta| &delta.mutations).map(|mutation| (partition, mutation.dot)));
+            writes.extend(deltas.map(|delta| (partition, Delta::clone(delta))));
         }
         true
     });
     scanned.expect("the copy has no faults");
-    dots
+    writes
 }
 
 impl World {
@@ -171,7 +174,10 @@ impl World {
             disk.commit(&batch, true).expect("the copy has no faults");
             restored.push(Knowledge::read(&disk, self.plan.partitions).expect("the copy has no faults"));
             in_rows.extend(backups::dots_in_rows(&disk, self.plan.partitions));
-            in_votes.extend(dots_in_votes(&disk));
+            for (partition, delta) in writes_in_votes(&disk) {
+                in_votes.extend(delta.mutations.iter().map(|mutation| (partition, mutation.dot)));
+                delta.op_id.into_iter().for_each(|op_id| self.reopen_serial_call(op_id, backup.began_us));
+            }
             if survivor != Some(at) {
                 self.replace_disk(at, disk);
             }
@@ -220,6 +226,18 @@ impl World {
             }
         }
         self.was_restored = true;
+    }
+
+    /// Forgets that a write in a restored vote was refused, or changed nothing, after the backup had begun. The backup may
+    /// lack the election that discarded the write's proposal, and the restored cluster can then choose that proposal.
+    fn reopen_serial_call(&mut self, op_id: OpId, began_us: u64) {
+        let is_call = |number: usize| self.history.calls[number].request.op_id == Some(op_id);
+        let Some((&number, level)) = self.levels.calls.iter_mut().find(|(number, _)| is_call(**number)) else { return };
+        let is_late = level.answer.take_if(|answer| answer.unchanged && answer.at_us >= began_us).is_some();
+        if self.exempts(Exemption::Restore, &self.history.calls[number], is_late) {
+            let call = &mut self.history.calls[number];
+            (call.end, call.ended_us, call.reply, call.receipt) = (End::Unknown, u64::MAX, None, None);
+        }
     }
 
     fn replace_disk(&mut self, at: usize, disk: SimDisk) {
