@@ -75,6 +75,8 @@ impl World {
     fn run_foreground(&mut self, at: usize, lane: usize) {
         let inbox = &mut self.nodes[at].lanes[lane].inbox;
         let mut inputs: Vec<Input> = inbox.drain(..inbox.len().min(INPUTS_MAX)).collect();
+        let is_early = |input: &Input| matches!(input, Input::Peer(it) if it.arrived_us > self.now_of(at).mono_us);
+        debug_assert!(!inputs.iter().any(is_early), "a lane would run a batch each microsecond until the arrival");
         self.deduct_queue_time(at, &mut inputs);
         self.begin_batch(at, lane);
         self.pass_leases(at, lane, &inputs);

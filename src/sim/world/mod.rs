@@ -358,9 +358,7 @@ impl World {
                 let wait = self.chaos.between(1_000, 1_000_000);
                 self.after(wait, Event::Start { node });
             } else if self.nodes[node].paused_until > self.now_us {
-                let process = self.nodes[node].process;
-                self.nodes[node].paused_until = self.now_us;
-                self.after(1, Event::Resume { node, process });
+                self.end_pause(node);
             }
             for of in 0..self.nodes.len() {
                 let wait = self.chaos.between(1_000_000, 2_000_000);

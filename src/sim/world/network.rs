@@ -106,6 +106,19 @@ impl World {
         self.want_batch(to, lane);
     }
 
+    /// Lets a paused node continue before its time, so it also reads its waiting messages earlier.
+    pub(super) fn end_pause(&mut self, at: usize) {
+        let (mono_us, node) = (self.now_of(at).mono_us, &mut self.nodes[at]);
+        node.paused_until = self.now_us;
+        for input in node.lanes.iter_mut().flat_map(|lane| &mut lane.inbox) {
+            if let Input::Peer(received) = input {
+                received.arrived_us = received.arrived_us.min(mono_us);
+            }
+        }
+        let process = node.process;
+        self.after(1, Event::Resume { node: at, process });
+    }
+
     pub(super) fn delay(&mut self) -> u64 {
         self.weather.delay(&mut self.net)
     }
