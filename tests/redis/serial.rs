@@ -208,11 +208,66 @@ fn a_policy_makes_unmodified_clients_serial() {
     until("the user exists", || resp.line("AUTH ada secret") == "+OK");
     assert_starts(&resp.ask(&["EVAL", "return 1", "2", "safe:{s}a", "safe:{s}hidden"]), "-NOPERM");
     assert_starts(&resp.ask(&["EVAL", "redis.call('DEL', KEYS[2])", "2", "safe:{s}a", "safe:{s}b"]), "-NOPERM");
+    let caught = "redis.call('DEL', KEYS[1]) redis.pcall('DEL', KEYS[2])";
+    assert!(resp.ask(&["EVAL", caught, "2", "safe:{s}a", "safe:{s}b"]).ends_with(ROLLED_BACK));
     for refused in ["WATCH safe:{s}a safe:{s}hidden", "SET safe:{s}c 1 IFEQ guess", "MSETNX safe:{s}a 1 safe:{s}b 1"] {
         resp.check(&[(refused, "-NOPERM")]);
     }
     resp.check(&[("MGET safe:{s}a safe:{s}b", "[1, 2]"), ("UNWATCH", "+OK"), ("WATCH safe:{s}c", "+OK")]);
     assert_eq!(resp.transaction(&["SET safe:{s}c abc", "STRLEN safe:{s}c"]), "[+OK, :3]");
+}
+
+#[test]
+fn a_reused_id_or_a_missing_script_rolls_a_transaction_back() {
+    let cluster = Cluster::shared();
+    let (resp, exec) = (&mut serial(&cluster, 1), format!("TW.ID {} -- EXEC", op_id()));
+    resp.check(&[("MULTI", "+OK"), ("INCR {whole}other", "+QUEUED"), (&exec, "[:1]")]);
+    resp.check(&[("MULTI", "+OK"), ("DECR {whole}from", "+QUEUED"), ("INCR {whole}to", "+QUEUED")]);
+    let reply = resp.line(&exec);
+    assert!(reply.starts_with("-ERR the operation ID belongs") && reply.ends_with(ROLLED_BACK), "{reply}");
+    let reply = resp.transaction(&["DECR {whole}from", &format!("EVALSHA {} 1 {{whole}}to", "5".repeat(40))]);
+    assert!(reply.starts_with("-NOSCRIPT") && reply.ends_with(ROLLED_BACK), "{reply}");
+    resp.check(&[("EXISTS {whole}from {whole}to", ":0")]);
+}
+
+#[test]
+fn a_transaction_refuses_an_id_if_its_retry_could_compute_another_write() {
+    let cluster = Cluster::shared();
+    serial(&cluster, 1).check(&[("SET {again}b text", "+OK"), ("SADD {again}a kept", ":1")]);
+    for resp in &mut [serial(&cluster, 1), cluster.patient(1)] {
+        for command in ["SUNIONSTORE {again}a {again}b", "SMOVE {again}a {again}b kept", "PFMERGE {again}c {again}b"] {
+            resp.check(&[("MULTI", "+OK"), (command, "+QUEUED"), ("DEL {again}b", "+QUEUED")]);
+            let reply = resp.line(&format!("TW.ID {} -- EXEC", op_id()));
+            assert!(reply.starts_with("-EXECABORT") && reply.contains("cannot share an operation ID"), "{reply}");
+        }
+        resp.check(&[("EXISTS {again}a {again}b", ":2")]);
+    }
+}
+
+#[test]
+fn a_unit_is_whole_or_absent_if_its_user_loses_a_right() {
+    let cluster = Cluster::start("");
+    let admin = &mut serial(&cluster, 1);
+    let script = "redis.call('DECR', KEYS[1]) for _ = 1, 2000 do redis.pcall('GET', KEYS[1]) end \
+                  return redis.pcall('INCR', KEYS[2])";
+    let commands = [&["DECR {r}from"][..], &["GET {r}from"; 2_000], &["INCR {r}to"]].concat();
+    for (change, is_script) in [("resetkeys ~{r}from", false), ("resetkeys ~{r}from", true), ("off", true)] {
+        admin.check(&[("ACL SETUSER ada on >secret ~* +@all", "+OK"), ("MSET {r}from 1 {r}to 0", "+OK")]);
+        let mut user = serial(&cluster, 1);
+        until("the user has all rights", || user.line("AUTH ada secret") == "+OK" && user.line("GET {r}to") == "0");
+        std::thread::scope(|threads| {
+            let unit = threads.spawn(|| match is_script {
+                true => user.ask(&["EVAL", script, "2", "{r}from", "{r}to"]),
+                false => user.transaction(&commands),
+            });
+            // The pause aims the change at the middle of the unit. The result must hold wherever it falls.
+            std::thread::sleep(std::time::Duration::from_millis(40));
+            admin.check(&[(&format!("ACL SETUSER ada {change}"), "+OK")]);
+            let reply = unit.join().unwrap();
+            let expected = if reply.starts_with([':', '[']) { "[0, 1]" } else { "[1, 0]" };
+            assert_eq!(admin.line("MGET {r}from {r}to"), expected, "{change}");
+        });
+    }
 }
 
 #[test]

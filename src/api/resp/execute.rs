@@ -159,7 +159,7 @@ fn join_step(
 }
 
 /// Returns true if a command first reads keys, and computes its writes from them.
-fn computes_writes(plan: &Plan) -> bool {
+pub(super) fn computes_writes(plan: &Plan) -> bool {
     matches!(plan, Plan::Many(many) if many.parts.iter().all(|(_, op)| op.is_read()))
 }
 

@@ -170,10 +170,10 @@ impl From<TermsError> for ErrorReply {
 impl From<Denial> for ErrorReply {
     fn from(denial: Denial) -> Self {
         let code = match denial {
-            Denial::Forbidden(_) => Code::Denied,
+            Denial::Forbidden(_) | Denial::Revoked => Code::Denied,
             Denial::Throttled => Code::Overloaded,
             Denial::NotReady => Code::NoReplicas,
-            Denial::Unauthenticated | Denial::Revoked | Denial::WrongPassword => Code::Command,
+            Denial::Unauthenticated | Denial::WrongPassword => Code::Command,
         };
         Self::new(code, denial)
     }

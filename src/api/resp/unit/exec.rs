@@ -13,7 +13,7 @@ use crate::api::resp::booking::Booking;
 use crate::api::resp::guarantees::Guarantees;
 use crate::api::resp::plan::RequestOptions;
 use crate::api::resp::protocol::frame::Frame;
-use crate::api::resp::protocol::outcome::{self, Answer, Applied, ErrorReply, cluster_failure};
+use crate::api::resp::protocol::outcome::{self, Answer, Applied, ErrorReply};
 use crate::api::resp::watches::{PlainWatch, Watched};
 use crate::data::choices::Choices;
 use crate::data::id::Namespace;
@@ -242,7 +242,7 @@ impl Runner {
                     None => break,
                 },
             };
-            let (applied, bytes) = (cluster_failure(&reply).map(|failure| failure.applied), outcome::weight(&reply));
+            let (applied, bytes) = (self.fatal_error(&reply).map(|failure| failure.applied), outcome::weight(&reply));
             let has_failed = applied.is_some();
             // Nothing was applied, so the error stands for the whole transaction and cluster clients may try another node.
             if has_failed && self.is_serial() || is_first && applied == Some(Applied::No) {

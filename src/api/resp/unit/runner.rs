@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use super::locks::Locks;
 use super::route::{Route, Routed};
-use super::serial::{Ending, SerialScope, SerialUnit};
+use super::serial::{Ending, SerialScope, SerialUnit, rollback_cause};
 use crate::api::backend::Backend;
 use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::booking::Reservations;
@@ -100,6 +100,11 @@ impl Runner {
     /// Returns true while a serial unit is open.
     pub(super) fn is_serial(&self) -> bool {
         self.serial.is_some()
+    }
+
+    /// Returns the error of a command if the unit must not continue after it.
+    pub(super) fn fatal_error<'a>(&self, answer: &'a Answer) -> Option<&'a ErrorReply> {
+        if self.is_serial() { rollback_cause(answer) } else { cluster_failure(answer) }
     }
 
     pub(super) fn evidence(&self) -> Evidence {
@@ -208,7 +213,7 @@ impl Runner {
     /// only if it commits.
     pub(super) async fn commit(&mut self, mut reply: Answer) -> Answer {
         let Some(unit) = self.serial.take() else { return reply };
-        if let Some(cause) = cluster_failure(&reply) {
+        if let Some(cause) = rollback_cause(&reply) {
             unit.route.fail(cause);
         }
         let messages = std::mem::take(&mut self.held_messages);

@@ -22,7 +22,7 @@ use crate::api::resp::plan::{Plan, RequestOptions, Scope};
 use crate::api::resp::protocol::arguments::is;
 use crate::api::resp::protocol::error::Refusal;
 use crate::api::resp::protocol::frame::Frame;
-use crate::api::resp::protocol::outcome::{self, Answer, Applied, Code, ErrorReply, cluster_failure};
+use crate::api::resp::protocol::outcome::{self, Answer, Applied, Code, ErrorReply};
 use crate::api::resp::protocol::parser;
 use crate::api::resp::scripts::{parse_id, share_script};
 use crate::api::resp::session::{Client, Server, Session};
@@ -214,7 +214,8 @@ impl Runner {
             Some(source) => Some(source),
             None => server.scripts.find(id, &self.backend, terms).await,
         };
-        let source = source.ok_or(NO_SCRIPT)?;
+        // A restart or a network partition can hide a loaded script, so a serial transaction must not commit without it.
+        let source = source.ok_or_else(|| self.interrupt(&Progress::default(), NO_SCRIPT.into()))?;
         invocation.is_read_only |= declares_no_writes(&source);
         // A new script runs here, because this node must drop it from its cache if it does not compile.
         if invocation.may_move
@@ -405,7 +406,7 @@ impl Runner {
             let called = self.call(invocation, arguments, guarantees).await;
             let (reply, has_written) = called.unwrap_or_else(|refusal| (Err(refusal), false));
             // The script must not catch such an error: it may have lost its key, or not know what the key holds.
-            if let Some(cause) = cluster_failure(&reply) {
+            if let Some(cause) = self.fatal_error(&reply) {
                 return Err(self.interrupt(&progress, cause.clone()));
             }
             progress.commands += 1;

@@ -14,9 +14,10 @@ use crate::api::backend::Backend;
 use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::guarantees::{Guarantees, SharedToken};
 use crate::api::resp::plan::RequestOptions;
-use crate::api::resp::protocol::outcome::ErrorReply;
+use crate::api::resp::protocol::outcome::{Answer, Code, ErrorReply};
 use crate::data::choices::Choices;
 use crate::data::consistency::{Consistency, Receipt};
+use crate::data::failure::{Failure, Invalid};
 use crate::data::op::{Key, Op, Outcome, Reply, Request, RequestError, Response};
 use crate::data::terms::{Proof, Terms, TermsError, UnitAction, UnitStep, Watch};
 use crate::host::clock;
@@ -134,10 +135,13 @@ impl SerialRoute {
         }
         self.requests.fetch_add(1, Ordering::Relaxed);
         let (response, proof) = self.steps.send(UnitAction::Run, request, guarantees.if_equal.clone()).await;
-        if let Err(error) = &response.result
-            && (error.retryable() || error.outcome() == Outcome::Unknown || proof.error.is_some())
-        {
-            self.fail(&exact(error.clone(), proof.error));
+        match &response.result {
+            // An earlier attempt may have committed, so the reply must not say that nothing was applied.
+            Err(error @ RequestError::OpIdExpired { .. }) => _ = self.failure.get_or_init(|| error.clone().into()),
+            Err(error) if !is_own_error(error) || proof.error.is_some() => {
+                self.fail(&exact(error.clone(), proof.error))
+            }
+            _ => {}
         }
         response
     }
@@ -227,6 +231,39 @@ impl SerialUnit {
         let failure = failure.map(|error| RequestError::from(error).in_part().into());
         Ending { failure, receipt, requests, position: proof.position, mutation }
     }
+}
+
+/// Returns true if a request's arguments or its key's data have caused `error`. As in Redis, the unit's other writes then
+/// take effect. Any other cause, such as a clock or the layout, can change between two requests and must undo both.
+fn is_own_error(error: &RequestError) -> bool {
+    use RequestError as E;
+    matches!(
+        Failure::of(error),
+        Failure::Invalid(_)
+            | Failure::Request(
+                E::WrongType
+                    | E::NotInteger
+                    | E::NotFloat
+                    | E::HashNotInteger
+                    | E::HashNotFloat
+                    | E::Overflow
+                    | E::KeyTooLarge { .. }
+                    | E::ValueTooLarge { .. }
+                    | E::TooManySiblings { .. }
+                    | E::CollectionTooLarge { .. }
+                    | E::BadContext
+            )
+    )
+}
+
+/// Returns the error of a whole command if it rolls the command's unit back. [`SerialRoute::run`] cannot decide this alone,
+/// because a denied request never reaches it, and a command of several steps may recover from a reused operation ID.
+pub(super) fn rollback_cause(answer: &Answer) -> Option<&ErrorReply> {
+    let id_reused = || ErrorReply::from(RequestError::from(Failure::Invalid(Invalid::IdReused)));
+    answer
+        .as_ref()
+        .err()
+        .filter(|error| error.is_cluster_failure() || error.code == Code::Denied || **error == id_reused())
 }
 
 /// Adds a committed unit to a session.

@@ -10,7 +10,7 @@ use super::{Body, Unit};
 use crate::api::backend::{Backend, has_bug};
 use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::dispatch::{self, Resolved};
-use crate::api::resp::execute::derived;
+use crate::api::resp::execute::{computes_writes, derived};
 use crate::api::resp::flags::{ENDS_MULTI, ISOLATED, POPS, SERIAL_ONLY};
 use crate::api::resp::guarantees::{Guarantees, Overrides};
 use crate::api::resp::plan::{Plan, RequestOptions};
@@ -231,7 +231,25 @@ impl Transaction {
         if uses_selected && session.client.namespace() != selected {
             return Err(LATE_SELECT.into());
         }
+        if exec.terms.op_id.is_some() {
+            self.check_repeatable(&steps).map_err(discarded)?;
+        }
         Ok(steps)
+    }
+
+    /// Fails if a retry could compute a write from data that the transaction's other writes have changed. For example,
+    /// `SUNIONSTORE a b` fails if `b` is a string, but after the transaction's `DEL b` its retry would delete `a`.
+    fn check_repeatable(&self, steps: &[ReadyCommand]) -> Result<(), String> {
+        let writes = || self.queued.iter().zip(steps).filter(|(resolved, _)| resolved.may_write());
+        let is_computed =
+            |work: &Work| matches!(work, Work::Plan(plan) | Work::Isolated(plan, _) if computes_writes(plan));
+        match writes().find(|(_, step)| is_computed(&step.work)) {
+            Some((resolved, _)) if writes().count() > 1 => Err(format!(
+                "ERR {} cannot share an operation ID with other writes: a retry would read its keys again after them",
+                resolved.name().to_ascii_uppercase()
+            )),
+            _ => Ok(()),
+        }
     }
 }
 

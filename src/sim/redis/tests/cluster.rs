@@ -218,6 +218,10 @@ impl Cluster {
         self.now.mono_us
     }
 
+    pub fn wall_ms(&self) -> u64 {
+        self.now.wall_ms
+    }
+
     pub fn connect(&self) -> DuplexStream {
         let (client, server) = tokio::io::duplex(CONNECTION_BYTES);
         self.nodes[0].frontend.accept(server);

@@ -3,6 +3,7 @@
 
 mod cluster;
 mod scripts;
+mod serial;
 mod stamps;
 mod zones;
 
