@@ -73,7 +73,7 @@ optimized: setup-build ## build both programs fully optimized, as benchmarks and
 install: setup-build ## install both programs, fully optimized, in Cargo's bin directory (ARGS="--root DIR" for another)
 	cargo install --locked --path . --target-dir $(TARGET_DIR) $(ARGS)
 
-release: setup-build ## production build with profile-guided optimization (about 15 minutes)
+release: setup-build ## production build with profile-guided optimization (about an hour on two cores)
 	deploy/release.sh $(TARGET_DIR)
 
 demo: setup-build ## load data into a three-node cluster, kill a node and watch it recover (a minute after the build)

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds production binaries with profile-guided optimisation: build with instrumentation, run a load, and build again
-# with the profile. This takes about a quarter of an hour.
+# with the profile. This takes about an hour on two cores.
 #
 #   deploy/release.sh [TARGET_DIR]      leaves tidewater and tidewater-bench in TARGET_DIR/dist
 #
@@ -29,7 +29,7 @@ mkdir -p "$work"
 echo "1 of 3: building instrumented binaries"
 build "-Cprofile-generate=$work/counts" --bin tidewater --bin tidewater-bench
 
-echo "2 of 3: profiling a three-node cluster under load, for about three minutes"
+echo "2 of 3: profiling a three-node cluster under load, for several minutes"
 "$programs/tidewater" dev --data "$work/data" --resp-port 18101 --quic-port 18201 --http-port 18301 >"$work/dev.log" 2>&1 &
 cluster=$!
 trap 'kill -INT $cluster 2>/dev/null; wait $cluster || true' EXIT
