@@ -20,7 +20,8 @@ use super::lease::Leases;
 use super::messages::{Outgoing, Received};
 use crate::data::op::{RequestError, Response};
 use crate::net::entropy;
-use crate::ring::record::{FIRST_VERSION, PROVENANCE_VERSION};
+use crate::ring::capability::Capability;
+use crate::ring::record::FIRST_VERSION;
 use crate::wire::client::{ClientMessage, ClientMessageV7, ServerMessage};
 use crate::wire::codec;
 use crate::wire::transit::{self, ClientLease};
@@ -501,7 +502,7 @@ impl Link {
 
     /// Returns true if the node honours leases and reports its fitness.
     pub fn has_leases(&self) -> bool {
-        self.wire.version() >= PROVENANCE_VERSION
+        Capability::Leases.is_in(self.wire.version())
     }
 
     /// Returns the lease of request `number` and the time to stay for it, if it may have one that ends before its time limit.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::data::op::Response;
 use crate::data::terms::{Proof, TermsError};
-use crate::ring::record::{OUTCOMES_VERSION, PROVENANCE_VERSION, SNAPSHOTS_VERSION};
+use crate::ring::capability::Capability;
 use crate::wire::client::{ClientMessage, ClientMessageV7, ClientTerms, Fitness, ServerMessage, ServerMessageV7};
 use crate::wire::codec::{self, DecodeError};
 use crate::wire::feed::Query;
@@ -41,29 +41,29 @@ impl Outgoing {
     pub fn encode(self, version: u16) -> Option<Bytes> {
         let (mut message, terms) = match self {
             Self::Message { message, terms } => (message, terms),
-            Self::Changes { .. } if version < PROVENANCE_VERSION => return None,
+            Self::Changes { .. } if !Capability::Feed.is_in(version) => return None,
             Self::Changes { ticket, query } => {
                 return Some(codec::encode_v7(&ClientMessageV7::Changes { ticket, query }));
             }
         };
         if let ClientMessage::Request { request, .. } = &mut message
-            && version < PROVENANCE_VERSION
+            && !Capability::UnknownAttempts.is_in(version)
         {
             request.take_unknown_attempt();
         }
         match (message, terms) {
             (ClientMessage::Request { ticket, request }, Some(terms @ ClientTerms { own: Some(own), .. }))
-                if version >= OUTCOMES_VERSION =>
+                if Capability::LevelPolicies.is_in(version) =>
             {
                 Some(codec::encode_v7(&ClientMessageV7::RequestWithChoices { ticket, request, terms, own }))
             }
-            (ClientMessage::Where { ticket, key }, Some(_)) if version >= OUTCOMES_VERSION => {
+            (ClientMessage::Where { ticket, key }, Some(_)) if Capability::LevelPolicies.is_in(version) => {
                 Some(codec::encode_v7(&ClientMessageV7::Where { ticket, key }))
             }
-            (ClientMessage::Request { ticket, request }, Some(terms)) if version >= SNAPSHOTS_VERSION => {
+            (ClientMessage::Request { ticket, request }, Some(terms)) if Capability::Terms.is_in(version) => {
                 Some(codec::encode_v7(&ClientMessageV7::Request { ticket, request, terms }))
             }
-            (ClientMessage::Layout { ticket }, _) if version >= PROVENANCE_VERSION => {
+            (ClientMessage::Layout { ticket }, _) if Capability::Yielding.is_in(version) => {
                 Some(codec::encode_v7(&ClientMessageV7::Layout { ticket }))
             }
             (_, Some(terms)) if terms.asks_for_guarantee() => None,
@@ -114,6 +114,7 @@ mod tests {
     use super::*;
     use crate::data::hyperloglog::{Sketch, SketchOp};
     use crate::data::op::{Key, Op, Request};
+    use crate::ring::record::{OUTCOMES_VERSION, PROVENANCE_VERSION};
 
     #[test]
     fn an_earlier_release_gets_a_repeated_write_as_an_ordinary_retry() {

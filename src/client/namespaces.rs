@@ -8,7 +8,7 @@ use super::{CallSettings, Client, ClientError, Scan, refused};
 use crate::data::failure::{Failure, Feature};
 use crate::data::id::Namespace;
 use crate::data::op::Key;
-use crate::ring::record::FIRST_VERSION;
+use crate::ring::capability::Capability;
 use crate::wire::status::CLUSTER_VERSION;
 
 impl Client {
@@ -39,7 +39,7 @@ impl Client {
             return Ok(());
         }
         let version = self.calls.ask_counter(CLUSTER_VERSION, self.settings.timeout).await?;
-        if version.is_none_or(|version| version <= u64::from(FIRST_VERSION)) {
+        if !version.is_some_and(|version| Capability::Namespaces.is_in(version as u16)) {
             return Err(refused(Failure::NotFinalized(Feature::Namespaces).into()));
         }
         self.has_namespaces.store(true, Ordering::Relaxed);

@@ -16,7 +16,8 @@ use crate::admin::layout::{ChangeError, ChangeProgress, Edit, MemberEdit, Nodes,
 use crate::admin::lock::FolderLock;
 use crate::data::id::NodeId;
 use crate::net::entropy;
-use crate::ring::record::{CommandError, FIRST_VERSION, LATEST_VERSION};
+use crate::ring::capability::Capability;
+use crate::ring::record::{CommandError, LATEST_VERSION};
 
 /// The time allowed for one node to answer one request.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -99,7 +100,7 @@ impl Resizer {
 
     /// Finalizes a cluster whose version has a fixed layout. A cluster at a later version keeps its option to roll back.
     async fn allow_layout_changes(&self, survey: &Survey) -> Result<(), ChangeError> {
-        if survey.record.version == FIRST_VERSION { self.operator.finalize(survey).await } else { Ok(()) }
+        if !survey.record.has(Capability::Record) { self.operator.finalize(survey).await } else { Ok(()) }
     }
 
     /// Creates the certificate and the settings of a node that is to join. The caller must start the node.

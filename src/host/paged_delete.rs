@@ -17,7 +17,7 @@ use crate::data::op::{Op, Reply, Request, RequestError, Response};
 use crate::data::step::StepOp;
 use crate::host::clock;
 use crate::host::handle::Handle;
-use crate::ring::record::{PROVENANCE_VERSION, SNAPSHOTS_VERSION};
+use crate::ring::capability::Capability;
 use crate::wire::carriers::op::finish_delete;
 use crate::wire::message::Collection;
 
@@ -60,11 +60,11 @@ impl StepExecutor for Handle {
     }
 
     fn stores_replies(&self) -> bool {
-        self.view().version() >= SNAPSHOTS_VERSION
+        self.view().has(Capability::StoredReplies)
     }
 
     fn spares_entries(&self) -> bool {
-        self.view().version() >= PROVENANCE_VERSION
+        self.view().has(Capability::Provenance)
     }
 }
 

@@ -22,6 +22,7 @@ pub use crate::host::shared::TrafficCounts;
 use crate::net::link::{CloseCode, Link};
 use crate::net::tls::Role;
 use crate::node::event::News;
+use crate::ring::capability::Capability;
 use crate::ring::lanes::LaneMap;
 use crate::wire::admin::AdminFrame;
 use crate::wire::client::{ClientMessage, ClientMessageV7, ServerMessage};
@@ -113,7 +114,7 @@ impl QuicDispatcher {
 
     /// Decodes and handles one frame from a client link. Returns the reason if the frame is not acceptable.
     fn handle_client_frame(&self, handle: &Handle, link: &Link, frame: &[u8], round: &mut Round) -> Result<(), String> {
-        if codec::is_v6(frame) && link.protocol().is_v6() {
+        if codec::is_v6(frame) && link.protocol().has(Capability::Record) {
             match codec::decode_v6(frame, self.frame_bytes_max).map_err(|error| error.to_string())? {
                 AdminFrame::Request { ticket, request } => {
                     if access::admit_admin(handle.access(), link, ticket, &request) {

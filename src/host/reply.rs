@@ -16,7 +16,7 @@ use crate::data::op::{self, Request, RequestError, Response, ScanPage};
 use crate::data::terms::{Proof, Terms, UnitAction};
 use crate::net::link::{Link, SendError};
 use crate::node::coordinator::AWAITED_US;
-use crate::ring::record::{OUTCOMES_VERSION, SNAPSHOTS_VERSION};
+use crate::ring::capability::Capability;
 use crate::wire::carriers::scan::feed_page;
 use crate::wire::client::{Fitness, ServerMessage, ServerMessageV7};
 use crate::wire::codec;
@@ -401,8 +401,8 @@ fn send_response(link: &Link, ticket: u64, mut response: Response, proof: Option
     }
     // A policy can give terms to the request of a client that knows none.
     let version = link.protocol().version();
-    let (frame, response) = match proof.filter(|_| version >= SNAPSHOTS_VERSION).map(|proof| *proof) {
-        Some(ref proof @ Proof { policy: Some(ref policy), .. }) if version >= OUTCOMES_VERSION => {
+    let (frame, response) = match proof.filter(|_| Capability::Terms.is_in(version)).map(|proof| *proof) {
+        Some(ref proof @ Proof { policy: Some(ref policy), .. }) if Capability::LevelPolicies.is_in(version) => {
             let message = ServerMessage::Response { ticket, response: response.clone() };
             (frame_with_policy(message, proof.clone(), policy), response)
         }

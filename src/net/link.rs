@@ -31,6 +31,7 @@ use super::options::NetOptions;
 use super::stats::{NetStats, add};
 use super::task;
 use super::tls::{PeerIdentity, Protocol};
+use crate::ring::capability::Capability;
 use crate::wire::frame::{Class, FrameError, FrameReader, FrameWriter, Gathered};
 use crate::wire::transit::TransitDelay;
 
@@ -310,7 +311,7 @@ impl Link {
     }
 
     fn stream_count(&self) -> usize {
-        if self.protocol().is_peer() && self.protocol().is_v6() { STREAMS_MAX } else { Class::COUNT }
+        if self.protocol().is_peer() && self.protocol().has(Capability::Record) { STREAMS_MAX } else { Class::COUNT }
     }
 
     /// Returns the bytes and frames queued in `class`, including the batch being written.

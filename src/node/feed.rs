@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crate::data::failure::{Failure, Feature, Invalid};
 use crate::data::id::{Namespace, Partition, hash64};
 use crate::data::op::{RequestError, ScanPage};
-use crate::ring::record::PROVENANCE_VERSION;
+use crate::ring::capability::Capability;
 use crate::ring::recovery::EPOCH_LEAP;
 use crate::ring::slot::slots_of;
 use crate::ring::view::View;
@@ -65,7 +65,7 @@ pub(crate) struct Call {
 impl Call {
     pub fn new(query: &Query, view: &View) -> Result<Self, RequestError> {
         let (partitions, (shard, shards)) = (view.layout.partitions, query.shard);
-        if view.version() < PROVENANCE_VERSION {
+        if !view.has(Capability::Feed) {
             return Err(Failure::NotFinalized(Feature::Feed).into());
         } else if query.namespace.0 >= Namespace::COUNT {
             return Err(Failure::Invalid(Invalid::Namespace).into());

@@ -17,7 +17,8 @@ use crate::node::context::ShardContext;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::repair::Repair;
 use crate::node::replica::{OPERATION_BYTES, operation_digests};
-use crate::ring::record::{Phase, SNAPSHOTS_VERSION};
+use crate::ring::capability::Capability;
+use crate::ring::record::Phase;
 use crate::storage::StoreError;
 use crate::wire::control::{HandoverBody, HandoverState};
 use crate::wire::message::{Body, Ticket};
@@ -258,7 +259,7 @@ impl Handover {
                 }
                 let durable = is_release && cx.options.planted != InjectedBug::ReleaseNotSynced;
                 let body = match peer.operations_from {
-                    Some(from) if cx.view.version() >= SNAPSHOTS_VERSION => {
+                    Some(from) if cx.view.has(Capability::OperationDigests) => {
                         HandoverBody::Compare(operation_digests(cx.overlay, partition, from, cx.options.page_bytes)?)
                     }
                     operations_from => HandoverBody::Ask { durable, operations_from },

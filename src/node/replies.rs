@@ -25,7 +25,7 @@ use crate::data::object::Object;
 use crate::data::op::{Condition, Key, Op, Reply, Request, RequestError, SetExpiry};
 use crate::data::path::{Component, Path, key_hash};
 use crate::data::row::{Generation, Put, Row};
-use crate::ring::record::OUTCOMES_VERSION;
+use crate::ring::capability::Capability;
 use crate::ring::slot::{SLOTS, slot, slots_of};
 use crate::ring::view::View;
 use crate::wire::carriers::op::common_to_attempts;
@@ -122,7 +122,7 @@ pub(crate) struct ReplyRow {
 impl ReplyRow {
     /// Returns the row for `request`, unless that has no operation ID. `if_equal` is the argument of `SET ... IFEQ`.
     pub fn of(request: &Request, if_equal: Option<&Bytes>, view: &View) -> Option<Self> {
-        if view.version() < OUTCOMES_VERSION {
+        if !view.has(Capability::ExactReplies) {
             Self::of_version_7(request)
         } else {
             Self::of_version_8(request, if_equal, view)

@@ -13,7 +13,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::record::{Change, CommandError, OUTCOMES_VERSION, Phase, Record};
+use super::capability::Capability;
+use super::record::{Change, CommandError, Phase, Record};
 use super::view::View;
 use crate::data::id::{NodeId, Partition};
 
@@ -46,9 +47,10 @@ impl Record {
         wanted: Fallbacks,
         is_up: impl Fn(NodeId) -> bool,
     ) -> Result<Self, CommandError> {
-        if self.version < OUTCOMES_VERSION {
+        if !self.has(Capability::Circles) {
             return Err(CommandError::Invalid(format!(
-                "circles need cluster version {OUTCOMES_VERSION}; run `tidewater upgrade finalize` first"
+                "circles need cluster version {}; run `tidewater upgrade finalize` first",
+                Capability::Circles.version()
             )));
         }
         if !self.is_stable() {

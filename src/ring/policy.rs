@@ -6,8 +6,9 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::capability::Capability;
 use super::layout::Layout;
-use super::record::{CommandError, OUTCOMES_VERSION, Record, SNAPSHOTS_VERSION};
+use super::record::{CommandError, Record};
 use crate::data::choices::{Choices, KeyPolicy, Rule, check_fallback};
 use crate::data::consistency::Consistency;
 use crate::data::id::Namespace;
@@ -47,7 +48,7 @@ pub(crate) fn validate(
     version: u16,
 ) -> Result<(), CommandError> {
     let all = || serial.iter().chain(levels.keys());
-    let needed = if levels.is_empty() { SNAPSHOTS_VERSION } else { OUTCOMES_VERSION };
+    let needed = if levels.is_empty() { Capability::SerialPolicies } else { Capability::LevelPolicies }.version();
     Err(CommandError::BadPolicy(match all().map(|policy| policy.prefix.len()).max() {
         Some(_) if version < needed => {
             format!("such policies need cluster version {needed}; run `tidewater upgrade finalize` first")
@@ -135,6 +136,7 @@ mod tests {
     use crate::data::choices::Choice;
     use crate::data::consistency::Level;
     use crate::data::id::NodeId;
+    use crate::ring::record::SNAPSHOTS_VERSION;
     use crate::ring::record::tests::finalized;
     use crate::ring::record::{Command, RECORD_VERSION};
     use crate::ring::recovery::Recovery;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::capability::Capability;
 use super::circle::Fallbacks;
 use super::layout::{Layout, Member};
 use super::policy::{self, Policy};
@@ -209,6 +210,11 @@ impl Record {
         }
     }
 
+    /// Returns true if the record's cluster version has `capability`.
+    pub(crate) fn has(&self, capability: Capability) -> bool {
+        capability.is_in(self.version)
+    }
+
     /// Returns the number that distinguishes this cluster from others with the same origin. A record of epoch 0 has
     /// none, because any empty node derives that record from its configuration.
     pub(crate) fn cluster_id(&self) -> Option<u64> {
@@ -294,13 +300,13 @@ impl Record {
             Command::SetLevels(policy, choices) => self.with_policy(policy, Some(Rule::Levels(*choices))),
             Command::RemovePolicy(policy) => self.with_policy(policy, None),
             Command::SetFallbacks(wanted) => self.with_fallbacks(*wanted, is_up),
-            Command::SetNotified(_) if self.version < PROVENANCE_VERSION => Err(CommandError::BadPolicy(
+            Command::SetNotified(_) if !self.has(Capability::Notifications) => Err(CommandError::BadPolicy(
                 "keyspace notifications need cluster version 9; run `tidewater upgrade finalize` first".into(),
             )),
             // A new epoch would restart the current phase of a layout change.
             Command::SetNotified(_) if !self.is_stable() => Err(CommandError::InProgress),
             Command::SetNotified(notified) => Ok(Self { notified: *notified, ..self.successor() }),
-            _ if self.version == FIRST_VERSION => Err(CommandError::NotFinalized),
+            _ if !self.has(Capability::Record) => Err(CommandError::NotFinalized),
             Command::Apply(layout) => self.after_apply(layout, is_up),
             Command::Abort { version } => self.after_abort(*version, is_up),
             Command::Evict { node, accept_data_loss } => self.after_evict(&[*node].into(), *accept_data_loss, is_up),

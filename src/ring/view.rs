@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use super::capability::Capability;
 use super::layout::{Layout, Member};
-use super::record::PROVENANCE_VERSION;
 use super::slot;
 use super::table::Table;
 use super::transition::Epoch;
@@ -118,7 +118,7 @@ impl View {
     /// Returns true if `node` coordinates only what no other owner can, because it is catching up, stopping or slow.
     #[inline]
     pub(crate) fn yields(&self, node: NodeId) -> bool {
-        self.asks_to_yield(node) && self.version() >= PROVENANCE_VERSION
+        self.asks_to_yield(node) && self.has(Capability::Yielding)
     }
 
     /// Returns the owners of a partition in the order in which they act as its first owner. Those that yield come last.

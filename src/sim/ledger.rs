@@ -13,7 +13,7 @@ use crate::data::path::Path;
 use crate::data::row::{Generation, Register, Row};
 use crate::node::replica::LogEntry;
 use crate::node::replies::REPLIES;
-use crate::ring::record::PROVENANCE_VERSION;
+use crate::ring::capability::Capability;
 
 /// One mutation, as its coordinator stored it.
 #[derive(Debug)]
@@ -84,7 +84,7 @@ impl Ledger {
 
     /// Records that the running batch admits or coordinates an operation.
     pub fn note_handled(&mut self, op_id: Option<OpId>) {
-        self.old_operations.extend(op_id.filter(|_| self.version < PROVENANCE_VERSION));
+        self.old_operations.extend(op_id.filter(|_| !Capability::Provenance.is_in(self.version)));
     }
 
     /// Records the entries of a row that any node stores.

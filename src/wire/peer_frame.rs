@@ -25,7 +25,7 @@ use super::trace::TracedTicket;
 use super::users::UsersMessage;
 use crate::data::id::Partition;
 use crate::data::shared_bytes;
-use crate::ring::record::{OUTCOMES_VERSION, PROVENANCE_VERSION, SNAPSHOTS_VERSION};
+use crate::ring::capability::Capability;
 
 /// A frame's messages stay in the boxes that they have in a [`Message`]. A box does not change the encoding.
 pub(crate) type DataMessages = Vec<Box<PeerMessage>>;
@@ -154,7 +154,7 @@ impl PeerFrame {
     /// [`MessageBatch::takes`].
     pub(crate) fn of(MessageBatch { epoch, messages: all, traced }: MessageBatch, cluster_version: u16) -> Self {
         if matches!(all.first(), Some(Message::Level(_))) {
-            return match traced.is_empty() || cluster_version < OUTCOMES_VERSION {
+            return match traced.is_empty() || !Capability::TracedLevels.is_in(cluster_version) {
                 true => Self::Levels { epoch, messages: all },
                 false => Self::TracedLevels { epoch, messages: all, traced },
             };
@@ -181,15 +181,15 @@ impl PeerFrame {
             return Self::WithIncrements { epoch, messages, lists };
         } else if !traced.is_empty() {
             return Self::Traced { epoch, messages, traced };
-        } else if cluster_version >= PROVENANCE_VERSION
+        } else if Capability::SharedMessages.is_in(cluster_version)
             && let Some(rounds) = ScanRound::join(&messages)
         {
             return Self::Scans { epoch, rounds };
-        } else if cluster_version >= PROVENANCE_VERSION
+        } else if Capability::SharedMessages.is_in(cluster_version)
             && let Some(digests) = messages.iter().map(|message| digest_in(message)).collect::<Option<Vec<_>>>()
         {
             return Self::Digests { epoch, digests };
-        } else if cluster_version >= PROVENANCE_VERSION
+        } else if Capability::SharedMessages.is_in(cluster_version)
             && messages.windows(2).any(|pair| Joined::joins(&pair[0].body, &pair[1].body))
         {
             return Self::Joined { epoch, messages: Joined::join(messages) };
@@ -253,7 +253,11 @@ impl PeerFrame {
 
     /// Like [`PeerFrame::encode_for`], but `keep` may provide the memory for a short encoding.
     pub(crate) fn encode_with(&self, cluster_version: u16, keep: impl FnMut(&[u8]) -> Bytes) -> Bytes {
-        if cluster_version >= SNAPSHOTS_VERSION { codec::encode_v7_with(self, keep) } else { self.encode() }
+        if Capability::IntervalContexts.is_in(cluster_version) {
+            codec::encode_v7_with(self, keep)
+        } else {
+            self.encode()
+        }
     }
 
     /// Decodes a frame of any version. Rejects input longer than `limit`.

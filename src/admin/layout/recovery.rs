@@ -2,8 +2,9 @@
 
 use super::{ChangeError, PlanHash, Survey};
 use crate::data::id::hash64;
+use crate::ring::capability::Capability;
 use crate::ring::layout::Member;
-use crate::ring::record::{Command, CommandError, FIRST_VERSION, Record, SNAPSHOTS_VERSION};
+use crate::ring::record::{Command, CommandError, Record};
 use crate::ring::recovery::Recovery;
 use crate::wire::codec;
 
@@ -29,14 +30,14 @@ impl RecoveryPlan {
         for member in record.active() {
             match survey.reached(member).filter(|(_, status)| !status.is_retired) {
                 None => drop(recovery.lost.insert(member.id)),
-                Some((_, status)) if status.version_max < SNAPSHOTS_VERSION => old.push(member.name.clone()),
+                Some((_, status)) if !Capability::Recovery.is_in(status.version_max) => old.push(member.name.clone()),
                 Some((address, status)) if address != member.quic && status.member.quic != member.quic => {
                     recovery.moved.push(status.member.clone());
                 }
                 Some(_) => {}
             }
         }
-        if record.version == FIRST_VERSION {
+        if !record.has(Capability::Record) {
             return Err(ChangeError::RecoveryNeedsRecord);
         } else if recovery.lost.is_empty() {
             return Err(ChangeError::NothingToRecover);

@@ -6,6 +6,7 @@ use super::{AskError, ChangeError};
 use crate::admin::format::counted;
 use crate::data::collect::CollectTree;
 use crate::data::id::NodeId;
+use crate::ring::capability::Capability;
 use crate::ring::layout::Member;
 use crate::ring::record::{CommandError, FIRST_VERSION, LATEST_VERSION, Phase, Record};
 use crate::wire::admin::ControlStatus;
@@ -142,7 +143,7 @@ impl Survey {
     pub(crate) fn check_stable(&self) -> Result<(), ChangeError> {
         self.check_started()?;
         match &self.record {
-            record if record.version == FIRST_VERSION => Err(CommandError::NotFinalized.into()),
+            record if !record.has(Capability::Record) => Err(CommandError::NotFinalized.into()),
             record if !record.is_stable() => Err(CommandError::InProgress.into()),
             _ => Ok(()),
         }

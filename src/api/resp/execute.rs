@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
-use crate::api::backend::Backend;
+use crate::api::backend::{Backend, Capabilities};
 use crate::api::resp::keys::{key_scan, paged_read};
 use crate::api::resp::limits::budget::{self, Budget};
 use crate::api::resp::plan::{Many, Part, Plan, RequestOptions};
@@ -18,6 +18,7 @@ use crate::data::op::{self, Key, Op, Reply, Request, RequestError, Response};
 use crate::host::call::Call;
 use crate::host::member::Member;
 use crate::host::submit;
+use crate::ring::capability::Capability;
 use crate::wire::unit;
 
 /// Maximum number of concurrent requests of one command.
@@ -53,13 +54,15 @@ pub(super) async fn run<B: Backend>(backend: B, mut plan: Plan, terms: RequestOp
     // The owners refuse an ID that another write has used, and a retry computes another write if its sources have changed.
     let is_overruled = |error: &RequestError| is_computed && retry::is_overruled(error);
     // Before cluster version 9, another attempt may run on a node that sends none, and that numbers every read.
-    let sends_placeholders = is_computed && backend.has_version_9();
+    let sends_placeholders = is_computed && backend.has(Capability::Placeholders);
     let mut has_begun = false;
     let mut unconfirmed = declined::confirmations(&plan);
     let answer = loop {
         plan = match plan {
             Plan::Now(frame)
-                if !unconfirmed.is_empty() && !matches!(frame, Frame::Error(_)) && backend.has_version_9() =>
+                if !unconfirmed.is_empty()
+                    && !matches!(frame, Frame::Error(_))
+                    && backend.has(Capability::Placeholders) =>
             {
                 Plan::many(std::mem::take(&mut unconfirmed).into_values().collect(), move |_| frame)
             }

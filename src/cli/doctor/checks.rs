@@ -12,6 +12,7 @@ use crate::cli::render::{bytes, count, counted, duration};
 use crate::cli::status::{SerialObstacle, held_by};
 use crate::data::collect::CollectTree;
 use crate::net::options::NetOptions;
+use crate::ring::capability::Capability;
 use crate::ring::record::FIRST_VERSION;
 use crate::wire::admin::ControlStatus;
 use crate::wire::counters::{
@@ -80,7 +81,7 @@ fn counter(status: &NodeStatus, name: &str) -> Option<u64> {
 /// Returns the remedy for members that are lost for good, as a clause. It names only commands that the cluster can carry
 /// out: an eviction needs the votes of a majority, and a cluster of the first version has no record to change.
 fn remedy_for_loss(probed: &Probed) -> &'static str {
-    match probed.survey.as_ref().ok().filter(|survey| survey.record.version > FIRST_VERSION) {
+    match probed.survey.as_ref().ok().filter(|survey| survey.record.has(Capability::Record)) {
         None => "start an empty node under its name",
         Some(survey) if survey.has_majority() => "start an empty node under its name, or run `tidewater layout evict`",
         Some(_) => "see `tidewater layout recover`, because too few members can vote for any other change",

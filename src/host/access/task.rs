@@ -24,7 +24,8 @@ use crate::host::shared::LaneShared;
 use crate::host::{HostError, clock};
 use crate::net::task;
 use crate::node::users::{Members, TICK_US, UserSync, UsersOutbox, UsersState};
-use crate::ring::record::{FIRST_VERSION, RECORD_VERSION};
+use crate::ring::capability::Capability;
+use crate::ring::record::FIRST_VERSION;
 use crate::storage::Storage;
 use crate::wire::frame::Class;
 use crate::wire::peer_frame::PeerFrame;
@@ -252,9 +253,9 @@ fn members(handle: &Handle, shared: &LaneShared) -> Members {
     let others: Vec<NodeId> = record.active().map(|member| member.id).filter(|id| *id != handle.me()).collect();
     Members {
         up: others.iter().copied().filter(|member| view.is_up(*member)).collect_tree(),
-        is_finalized: record.version > FIRST_VERSION,
-        allows_command_rules: record.version > RECORD_VERSION,
-        has_old_release: record.version == FIRST_VERSION
+        is_finalized: record.has(Capability::Users),
+        allows_command_rules: record.has(Capability::CommandRules),
+        has_old_release: !record.has(Capability::Record)
             && others.iter().any(|member| shared.peers.link_version(*member) == Some(FIRST_VERSION)),
         may_be_more: others.is_empty() && !knows_record,
         others,

@@ -19,8 +19,9 @@ use crate::host::clock;
 use crate::host::locks::lock;
 use crate::net::admin::AdminClient;
 use crate::node::backup::{Coverage, Inventory, check_record};
+use crate::ring::capability::Capability;
 use crate::ring::layout::Member;
-use crate::ring::record::{PROVENANCE_VERSION, Record};
+use crate::ring::record::Record;
 use crate::ring::view::View;
 use crate::storage::folder::format_at;
 use crate::wire::admin::{AdminReply, AdminRequest};
@@ -137,7 +138,7 @@ impl Job<'_> {
         let (origin, epoch, layout) = (self.record.origin, self.record.epoch, &self.record.layout);
         self.show("pausing hinted handoff", 0, 0);
         let cipher = self.target.cipher.as_ref();
-        if cipher.is_some() && self.record.version < PROVENANCE_VERSION {
+        if cipher.is_some() && !self.record.has(Capability::EncryptedBackups) {
             return Err(BackupError::new(
                 "encrypted backups need a finalized upgrade: run `tidewater upgrade finalize`",
             ));

@@ -17,10 +17,11 @@ use crate::data::collect::CollectTree;
 use crate::data::id::{Incarnation, NodeId};
 use crate::data::notification::Notified;
 use crate::node::backup::restored_record;
+use crate::ring::capability::Capability;
 use crate::ring::circle::Fallbacks;
 use crate::ring::layout::Layout;
 use crate::ring::policy::{self, Policy};
-use crate::ring::record::{LATEST_VERSION, PROVENANCE_VERSION, RECORD_VERSION, Record};
+use crate::ring::record::{LATEST_VERSION, PROVENANCE_VERSION, Record};
 use crate::storage::folder::{FORMAT_WITH_PROVENANCE, format_at};
 use crate::wire::backup::{BackupFile, BackupSummary, MemberFiles};
 use crate::wire::codec::MESSAGE_BYTES_MAX;
@@ -129,7 +130,7 @@ impl Manifest {
         let (format, version) = (self.store_format, self.cluster_version);
         let is_known =
             format == format_at(version) || (format, version) == (FORMAT_WITH_PROVENANCE, PROVENANCE_VERSION);
-        if !(RECORD_VERSION..=LATEST_VERSION).contains(&version) || !is_known {
+        if !(Capability::Backups.version()..=LATEST_VERSION).contains(&version) || !is_known {
             return Err(format!(
                 "it has store format {format} and cluster version {version}; use the release that wrote it"
             ));

@@ -21,9 +21,10 @@ use crate::net::link::Link;
 use crate::net::tls::Role;
 use crate::node::handover::Progress;
 use crate::node::replica::upper_bound;
+use crate::ring::capability::Capability;
 use crate::ring::circle::Fallbacks;
 use crate::ring::layout::{Layout, Member};
-use crate::ring::record::{CommandError, LATEST_VERSION, OUTCOMES_VERSION, SNAPSHOTS_VERSION};
+use crate::ring::record::{CommandError, LATEST_VERSION};
 use crate::storage::Space;
 use crate::wire::admin::{AdminReply, AdminRequest, ControlStatus};
 use crate::wire::status::{LANES_SILENT, SyncStatus};
@@ -166,10 +167,10 @@ impl AdminTask {
         // An earlier command line cannot decode these fields. A joining node stores the record, so it gets all of it.
         if link.peer().role() == Role::Client {
             (record.fallbacks, record.notified) = (Fallbacks::All, Default::default());
-            if link.protocol().version() < OUTCOMES_VERSION {
+            if !link.protocol().has(Capability::LevelPolicies) {
                 record.levels.clear();
             }
-            if link.protocol().version() < SNAPSHOTS_VERSION {
+            if !link.protocol().has(Capability::SerialPolicies) {
                 (record.policies, record.salt) = Default::default();
             }
         }

@@ -14,7 +14,8 @@ use crate::host::handle::Handle;
 use crate::host::peers::{Namesake, PeerReport};
 use crate::host::shared::LaneShared;
 use crate::node::control::ListedAddress;
-use crate::ring::record::{PROVENANCE_VERSION, Record};
+use crate::ring::capability::Capability;
+use crate::ring::record::Record;
 use crate::wire::admin::{AdminReply, AdminRequest, Succession};
 
 /// The interval of the checks that send nothing.
@@ -89,7 +90,7 @@ impl SuccessorCheck {
 
     /// Asks further members for a successor if too few answers still hold. Returns false if a question must be repeated.
     pub(in crate::host) async fn ask_witnesses(&mut self) -> bool {
-        if self.handle.control().snapshot().record.version < PROVENANCE_VERSION {
+        if !self.handle.control().snapshot().record.has(Capability::Witnesses) {
             return true;
         }
         let mut members = self.running_members();

@@ -14,7 +14,8 @@ use crate::host::launcher::Launcher;
 use crate::host::options::{HostSettings, NodeConfig};
 use crate::net::tls::Identity;
 use crate::node::control::{ControlState, FounderMark};
-use crate::ring::record::{FIRST_VERSION, Record};
+use crate::ring::capability::Capability;
+use crate::ring::record::Record;
 use crate::storage::{DataFolder, Space, Storage, StoreError};
 
 /// How new a node's store is.
@@ -117,7 +118,7 @@ fn adopt(
         // With the mark, another `[layout]` could replace the record of a cluster that this node has not founded.
         FounderMark::delete(store)?;
     }
-    store_state(store, &state, Some(folder).filter(|_| state.record.version > FIRST_VERSION))?;
+    store_state(store, &state, Some(folder).filter(|_| state.record.has(Capability::Record)))?;
     Ok(state)
 }
 

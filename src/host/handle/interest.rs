@@ -16,7 +16,7 @@ use crate::data::id::NodeId;
 use crate::host::clock;
 use crate::host::locks::lock_anyway as lock;
 use crate::net::link::{Link, SendError};
-use crate::ring::record::OUTCOMES_VERSION;
+use crate::ring::capability::Capability;
 use crate::wire::frame::Class;
 use crate::wire::interest::{Announcement, Interest};
 use crate::wire::peer_frame::PeerFrame;
@@ -67,7 +67,7 @@ impl Own {
 }
 
 fn has_interests(link: &Link) -> bool {
-    link.protocol().version() >= OUTCOMES_VERSION
+    link.protocol().has(Capability::Interests)
 }
 
 impl Handle {

@@ -46,8 +46,8 @@ use crate::node::health::HealthBoard;
 use crate::node::policies::{self, Sources};
 use crate::node::replies::REPLIES;
 use crate::node::shard::ShardStatus;
+use crate::ring::capability::Capability;
 use crate::ring::lanes::LaneMap;
-use crate::ring::record::RECORD_VERSION;
 use crate::ring::view::View;
 use crate::wire::fault::{FaultOrder, FaultStatus};
 use crate::wire::frame::Class;
@@ -360,7 +360,7 @@ impl Handle {
         match reply {
             _ if !Envelope::is_in(op) => None,
             ReplyTo::Door { sole: true, .. } => {
-                (self.view().version() < RECORD_VERSION).then(|| Failure::NotFinalized(Feature::Transactions).into())
+                (!self.view().has(Capability::Units)).then(|| Failure::NotFinalized(Feature::Transactions).into())
             }
             _ => Some(RequestError::BadContext),
         }

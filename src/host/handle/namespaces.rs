@@ -4,7 +4,7 @@ use super::Handle;
 use crate::data::failure::{Failure, Feature, Invalid};
 use crate::data::id::Namespace;
 use crate::data::op::RequestError;
-use crate::ring::record::FIRST_VERSION;
+use crate::ring::capability::Capability;
 
 impl Handle {
     /// Returns an error if keys cannot be stored in `namespace`. Namespaces other than 0 need cluster version 6,
@@ -13,7 +13,7 @@ impl Handle {
         match namespace.0 {
             0 => Ok(()),
             Namespace::COUNT.. => Err(Failure::Invalid(Invalid::Namespace).into()),
-            _ if self.control().snapshot().record.version > FIRST_VERSION => Ok(()),
+            _ if self.control().snapshot().record.has(Capability::Namespaces) => Ok(()),
             _ => Err(Failure::NotFinalized(Feature::Namespaces).into()),
         }
     }

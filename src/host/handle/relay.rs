@@ -22,8 +22,9 @@ use crate::host::clock;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::wakeups::{self, Place, Wakeups};
 use crate::net::link::{Link, SendError};
+use crate::ring::capability::Capability;
 use crate::ring::layout::Member;
-use crate::ring::record::{Command, CommandError, SNAPSHOTS_VERSION};
+use crate::ring::record::{Command, CommandError};
 use crate::ring::slot;
 use crate::ring::view::View;
 use crate::wire::frame::Class;
@@ -141,7 +142,7 @@ impl Handle {
     pub(crate) fn broadcast(&self, question: Question) -> Result<Broadcast, RequestError> {
         let (view, mut broadcast) = (self.view(), Broadcast::new(self));
         let publication = if let Question::Deliver(publication) = &question { Some(publication.clone()) } else { None };
-        let (is_answered, publishes) = (view.version() >= SNAPSHOTS_VERSION, publication.is_some());
+        let (is_answered, publishes) = (view.has(Capability::AnsweredBroadcasts), publication.is_some());
         let message = match question {
             question if is_answered => RelayMessage::Ask { ticket: broadcast.ticket, question },
             Question::Deliver(publication) => RelayMessage::Publish(publication),
@@ -221,7 +222,7 @@ impl Handle {
     /// Asks the other members to report their writes to a waiter's keys, unless this node has done so recently.
     pub(crate) fn announce(&self, place: &Place) {
         let (view, hashes) = (self.view(), self.wakeups().take_due(place, clock::mono_us()));
-        if !hashes.is_empty() && view.version() >= SNAPSHOTS_VERSION {
+        if !hashes.is_empty() && view.has(Capability::Lists) {
             for member in view.peers_of(self.me()).filter(|member| view.is_up(member.id)) {
                 wakeups::send(&self.inner.shared.peers, member.id, RelayMessage::Await(hashes.clone()));
             }

@@ -14,6 +14,7 @@ use crate::net::endpoint::{Arrival, Endpoint};
 use crate::net::link::{CloseCode, Link, LinkEnd, Sink};
 use crate::net::task;
 use crate::net::tls::{PeerIdentity, Protocol};
+use crate::ring::capability::Capability;
 use crate::wire::frame::Class;
 
 impl Inner {
@@ -145,7 +146,8 @@ impl Inner {
         let name = arrival.peer().name();
         let id = NodeId::from_name(name);
         let has_free_id = id != self.me && self.peer(id).is_none();
-        let is_current = arrival.protocol().is_v6() && !self.endpoint.identity().refuses(arrival.protocol());
+        let is_current =
+            arrival.protocol().has(Capability::Record) && !self.endpoint.identity().refuses(arrival.protocol());
         if is_current && has_free_id && non_members.has_room_for(id) {
             return non_members.insert(id, arrival.welcome(self.clone()));
         }

@@ -42,6 +42,7 @@ use crate::net::link::{self, CloseCode, Link, Route};
 use crate::net::stats::NetCounts;
 use crate::net::task;
 use crate::net::tls::{Identity, Protocol};
+use crate::ring::capability::Capability;
 use crate::wire::frame::Class;
 use crate::wire::validity::Validity;
 
@@ -228,7 +229,7 @@ impl Peers {
     /// Returns the link to `to` (member or not) if it has protocol version 6 or later, which control messages need.
     pub(super) fn control_link(&self, to: NodeId) -> Option<Link> {
         let link = self.0.peer(to).and_then(|peer| peer.current()).or_else(|| lock(&self.0.non_members).link(to));
-        link.filter(|link| link.protocol().is_peer() && link.protocol().is_v6())
+        link.filter(|link| link.protocol().is_peer() && link.protocol().has(Capability::Record))
     }
 
     /// Returns the protocol version of the link to a member, which is the newest one that both nodes support.

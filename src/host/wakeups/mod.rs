@@ -24,7 +24,7 @@ use super::peers::Peers;
 use crate::data::collect::CollectTree;
 use crate::data::id::{NodeId, hash64, mix64};
 use crate::data::op::Op;
-use crate::ring::record::OUTCOMES_VERSION;
+use crate::ring::capability::Capability;
 use crate::ring::view::View;
 use crate::wire::carriers::op::is_group_op;
 use crate::wire::frame::Class;
@@ -145,7 +145,7 @@ impl Table {
     }
 
     fn passes_wake_ups_on(&self) -> bool {
-        self.member.as_ref().is_none_or(|(_, view)| view.version() >= OUTCOMES_VERSION)
+        self.member.as_ref().is_none_or(|(_, view)| view.has(Capability::Interests))
     }
 
     /// Begins a cycle at one of the nodes that wait for a key, so that the pushed elements are spread over the nodes.

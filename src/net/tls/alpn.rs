@@ -25,6 +25,7 @@
 use std::sync::atomic::Ordering;
 
 use super::{DOMAIN, Identity, PROTOCOL, PeerIdentity, Role, TlsError};
+use crate::ring::capability::Capability;
 
 /// The kind and protocol version of a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,9 +67,9 @@ impl Protocol {
         }
     }
 
-    /// Returns true if the link can carry the messages that version 6 added.
-    pub(crate) fn is_v6(self) -> bool {
-        self.version() >= 6
+    /// Returns true if both ends of the link support `capability`.
+    pub(crate) fn has(self, capability: Capability) -> bool {
+        capability.is_in(self.version())
     }
 }
 
@@ -133,7 +134,7 @@ impl Identity {
     /// Returns this node's strings for one peer protocol, most preferred first, each with what its selection means.
     fn peer_strings(&self, protocol: Protocol, origin: u64) -> Vec<(String, Protocol)> {
         let plain = peer_string(protocol, origin);
-        match self.cluster_id.get().filter(|_| protocol.version() >= Protocol::PeerV8.version()) {
+        match self.cluster_id.get().filter(|_| protocol.has(Capability::ClusterIds)) {
             Some(id) => vec![
                 (format!("{plain} cluster {id:016x}"), protocol),
                 (format!("{plain} cluster"), Protocol::OtherCluster),

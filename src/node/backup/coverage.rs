@@ -7,13 +7,14 @@ use super::Inventory;
 use crate::data::collect::CollectTree;
 use crate::data::context::Context;
 use crate::data::id::{NodeId, Partition};
-use crate::ring::record::{FIRST_VERSION, Phase, Record};
+use crate::ring::capability::Capability;
+use crate::ring::record::{Phase, Record};
 use crate::ring::view::View;
 
-/// Fails unless a backup may be taken now. The cluster version must be above `FIRST_VERSION`. An eviction, or a layout
+/// Fails unless a backup may be taken now. The cluster version must have backups. An eviction, or a layout
 /// change past its copy phase, also forbids a backup: the members that serve reads may then lack acknowledged writes.
 pub(crate) fn check_record(record: &Record) -> Result<(), &'static str> {
-    if record.version == FIRST_VERSION {
+    if !record.has(Capability::Backups) {
         Err("backups need cluster version 6; run `tidewater upgrade finalize` first")
     } else if !record.evicted.is_empty() || record.phase().is_some_and(|phase| phase != Phase::Copy) {
         Err("a layout change is moving writes to new owners; wait for it with `tidewater layout show --wait`")

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::{Control, ControlOutbox};
-use crate::ring::record::SNAPSHOTS_VERSION;
+use crate::ring::capability::Capability;
 
 impl Control {
     /// Sets whether this node's store is new, and has not been in contact with the cluster since its creation.
@@ -25,7 +25,7 @@ impl Control {
     /// Records that a member runs an earlier release, whose newest cluster version is `version`.
     pub(crate) fn meet_earlier_release(&mut self, version: u16, out: &mut ControlOutbox) {
         // A cluster with policies admits no member below this version.
-        if version < SNAPSHOTS_VERSION {
+        if !Capability::SerialPolicies.is_in(version) {
             self.without_record = None;
         }
         self.stop_founding(out);

@@ -16,7 +16,7 @@ use crate::data::terms::Proof;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replies::reply_lost;
 use crate::node::types::needs::Handling;
-use crate::ring::record::PROVENANCE_VERSION;
+use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::levels::LevelBody;
 use crate::wire::message::{Body, Ticket};
@@ -314,7 +314,7 @@ impl InFlightRequest {
     /// Returns the request in the form in which it is forwarded now.
     pub(super) fn for_owner(&self, cx: &RequestContext) -> Request {
         let mut request = self.request.clone();
-        if self.earlier == Earlier::Unanswered && cx.view.version() >= PROVENANCE_VERSION {
+        if self.earlier == Earlier::Unanswered && cx.view.has(Capability::UnknownAttempts) {
             request.repeat_after_unknown();
         }
         request.timeout_us = self.deadline_us.saturating_sub(cx.now.mono_us);

@@ -8,7 +8,7 @@ use crate::node::context::ShardContext;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
 use crate::node::replica::{PartitionState, RECENT_US};
-use crate::ring::record::SNAPSHOTS_VERSION;
+use crate::ring::capability::Capability;
 use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::counters::PARTITIONS_CAUGHT_UP;
@@ -278,5 +278,5 @@ impl Repair {
 
 /// Returns the digest of a causal context in the form that all members compute at this cluster version.
 fn digest_of(view: &View, seen: &Context) -> u128 {
-    if view.version() >= SNAPSHOTS_VERSION { seen.digest_of_intervals() } else { seen.digest() }
+    if view.has(Capability::IntervalContexts) { seen.digest_of_intervals() } else { seen.digest() }
 }

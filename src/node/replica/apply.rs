@@ -12,7 +12,7 @@ use crate::data::mutation::{Delta, Effect, Mutation, apply};
 use crate::data::path::{Component, Path, join_row_key, lookup_key};
 use crate::data::row::{Put, Row};
 use crate::node::injected_bugs::InjectedBug;
-use crate::ring::record::SNAPSHOTS_VERSION;
+use crate::ring::capability::Capability;
 use crate::storage::{Space, StoreError};
 
 /// A partition's state is checkpointed each time its log grows by this many entries, so start-up can skip older ones.
@@ -182,7 +182,8 @@ impl Replica {
             }
         }
         // Before cluster version 7, a checkpoint lists every dot after a gap.
-        let is_compact = || self.cluster_version >= SNAPSHOTS_VERSION || state.seen.gaps().next().is_none();
+        let is_compact =
+            || Capability::IntervalContexts.is_in(self.cluster_version) || state.seen.gaps().next().is_none();
         if state.log_entries.is_multiple_of(CHECKPOINT_ENTRIES) && is_compact() {
             self.schedule_checkpoint(partition);
         }

@@ -9,7 +9,7 @@ use super::{Overlay, PartitionState, Replica, STORED_BYTES_MAX, undecodable};
 use crate::data::clock::Hlc;
 use crate::data::context::Context;
 use crate::data::id::{Incarnation, Partition};
-use crate::ring::record::SNAPSHOTS_VERSION;
+use crate::ring::capability::Capability;
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 
@@ -77,7 +77,8 @@ impl Replica {
                 dropped: state.dropped,
                 unsure: state.unsure,
             };
-            let encode = if self.cluster_version >= SNAPSHOTS_VERSION { codec::encode_v7 } else { codec::encode };
+            let encode =
+                if Capability::IntervalContexts.is_in(self.cluster_version) { codec::encode_v7 } else { codec::encode };
             overlay.put(Space::Meta, checkpoint_key(partition), encode(&checkpoint));
         }
     }

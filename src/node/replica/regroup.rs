@@ -23,7 +23,7 @@ use crate::data::path::{Component, Path, expiry_key, key_prefix, lookup_key, par
 use crate::data::provenance::Written;
 use crate::data::row::{Generation, Put, Row};
 use crate::node::injected_bugs::InjectedBug;
-use crate::ring::record::PROVENANCE_VERSION;
+use crate::ring::capability::Capability;
 use crate::storage::{Space, StoreError};
 use crate::wire::{carriers, codec};
 
@@ -41,7 +41,7 @@ struct Pending {
 impl Replica {
     /// Returns the generations that a read with the list `expired` skips, given the key's `rules`.
     pub(super) fn skipped(&self, expired: &[Generation], rules: &Object) -> Vec<Generation> {
-        if self.cluster_version >= PROVENANCE_VERSION {
+        if Capability::Provenance.is_in(self.cluster_version) {
             carriers::expired::decode(expired, rules)
         } else {
             expired.to_vec()

@@ -15,7 +15,7 @@ use super::{Overlay, PartitionState, STORED_BYTES_MAX, checkpoint, decode, gc, s
 use crate::data::context::Context;
 use crate::data::id::{Dot, Incarnation, Partition};
 use crate::node::log_records::LogView;
-use crate::ring::record::SNAPSHOTS_VERSION;
+use crate::ring::capability::Capability;
 use crate::ring::view::View;
 use crate::storage::{Batch, Space, Storage, StoreError};
 use crate::wire::admin::DotClaim;
@@ -50,7 +50,7 @@ pub(crate) fn claim(
     incarnation: Incarnation,
 ) -> Result<Option<DotClaim>, StoreError> {
     let members = view.layout.members.iter().filter(|member| view.is_active(member.id));
-    if view.version() < SNAPSHOTS_VERSION || members.count() < 2 {
+    if !view.has(Capability::ResumedIncarnations) || members.count() < 2 {
         return Ok(None);
     }
     let store: &dyn Storage = &LogView::replay(store)?;

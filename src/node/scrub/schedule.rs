@@ -11,8 +11,8 @@ use crate::data::id::{Partition, mix64};
 use crate::node::context::ShardContext;
 use crate::node::io::ShardOptions;
 use crate::node::replica::{Overlay, decode};
+use crate::ring::capability::Capability;
 use crate::ring::lanes::LaneShare;
-use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::ring::view::View;
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
@@ -47,7 +47,7 @@ impl Scrubber {
 
     /// Adds the record to the batch if it has changed.
     pub fn save(&mut self, options: &ShardOptions, share: &LaneShare, view: &View, overlay: &mut Overlay) {
-        if self.scrub.is_unsaved && view.version() >= SNAPSHOTS_VERSION {
+        if self.scrub.is_unsaved && view.has(Capability::ScrubPosition) {
             self.scrub.is_unsaved = false;
             let record = Record {
                 lanes: share.fingerprint(),

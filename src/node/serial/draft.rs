@@ -32,8 +32,9 @@ use crate::node::replica::gc::agreed;
 use crate::node::replica::{Overlay, Replica};
 use crate::node::replies::{ReplyRow, StoredReply, reply_lost};
 use crate::node::types::group::rows::rewind_to_position;
+use crate::ring::capability::Capability;
 use crate::ring::layout::{Layout, Member};
-use crate::ring::record::{PROVENANCE_VERSION, Record};
+use crate::ring::record::Record;
 use crate::ring::view::View;
 use crate::storage::{Buffered, Space, StoreError};
 use crate::wire::carriers::first_reply::CARRIED_BYTES_MAX;
@@ -241,7 +242,7 @@ impl Draft {
         self.review_expiry(cx, &request.key, self.position > before)?;
         let reply = StoredReply { result, unchanged, place: Some(self.place()) };
         if let Attempt::First { is_checked } = attempt {
-            let is_needed = !unchanged && view.version() >= PROVENANCE_VERSION;
+            let is_needed = !unchanged && view.has(Capability::SerialResends);
             let must_store = is_needed && !self.carry(cx, request, &reply, is_checked)? && is_checked;
             row = if must_store { reply_row() } else { None };
         }
@@ -383,7 +384,7 @@ impl Draft {
                         }
                         // The length of the TTL still shows which plain writes have followed the expiry.
                         let ttl_ms = at_ms.saturating_sub(stamp.hlc.wall_ms());
-                        (Some(if version >= PROVENANCE_VERSION { ttl_ms } else { ENDED_MS }), true)
+                        (Some(if Capability::Provenance.is_in(version) { ttl_ms } else { ENDED_MS }), true)
                     }
                     // Garbage collection has reopened the generation by a plain write. A leader that lacked that write
                     // would take the new entries for expired, so the draft repeats it.

@@ -17,7 +17,7 @@ use crate::data::op::Key;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::Replica;
 use crate::node::replies::StoredReply;
-use crate::ring::record::{OUTCOMES_VERSION, PROVENANCE_VERSION};
+use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::codec;
 use crate::wire::serial::Task;
@@ -40,7 +40,7 @@ impl Command {
     }
 
     pub fn may_be_resent(&self, cx: &SerialContext) -> bool {
-        cx.view.version() >= PROVENANCE_VERSION && self.is_first_attempt()
+        cx.view.has(Capability::SerialResends) && self.is_first_attempt()
     }
 
     /// Makes a write that may have reached a leader repeatable, if that is possible.
@@ -58,7 +58,7 @@ impl Command {
     pub fn attempt(&self, cx: &SerialContext, is_confirmed: bool) -> Attempt {
         match self.request() {
             // The sender may learn of cluster version 9 before this node does.
-            _ if cx.view.version() < OUTCOMES_VERSION => Attempt::Ordinary,
+            _ if !cx.view.has(Capability::DatedSerialForwards) => Attempt::Ordinary,
             _ if self.is_first_attempt() => Attempt::First { is_checked: is_confirmed || !self.sees_plain_writes() },
             Some(request) if request.is_resent() && !cx.has_bug(InjectedBug::UnknownIdsTakenForNew) => {
                 // The deadline has travelled by the wall clocks.

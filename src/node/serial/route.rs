@@ -12,7 +12,7 @@ use super::unit::unit_lost;
 use super::{Register, Sender, Serial, SerialContext};
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Outcome, RequestError};
-use crate::ring::record::OUTCOMES_VERSION;
+use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
 use crate::wire::serial::{Answer, Forwarded, SerialBody, Task};
@@ -148,7 +148,7 @@ impl Serial {
         let (partition, view) = (command.partition, cx.view);
         let is_first_owner =
             view.is_owner(partition, cx.options.me) && command.path.iter().all(|node| !view.is_owner(partition, *node));
-        let may_survey = is_first_owner && view.version() >= OUTCOMES_VERSION && view.owner_count() > 1;
+        let may_survey = is_first_owner && view.has(Capability::SerialSurveys) && view.owner_count() > 1;
         let is_free = |register: &&mut Register| {
             register.voter.may_vote() && register.leader.as_ref().is_none_or(|leader| leader.is_idle())
         };
@@ -322,7 +322,7 @@ impl Serial {
             expires_ms: cx.now.wall_ms + left_us / 1_000,
             path: command.path.iter().copied().chain([cx.options.me]).collect(),
         };
-        let body = match cx.view.version() >= OUTCOMES_VERSION {
+        let body = match cx.view.has(Capability::DatedSerialForwards) {
             true => SerialBody::DatedForward { command: forwarded, sender_ms: command.sender_ms },
             false => SerialBody::Forward(forwarded),
         };

@@ -9,7 +9,7 @@ use crate::node::event::Event;
 use crate::node::flush::barrier::Barrier;
 use crate::node::flush::{Flushes, Ready};
 use crate::node::replica::Overlay;
-use crate::ring::record::PROVENANCE_VERSION;
+use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::levels::{LevelBody, LevelMessage};
 use crate::wire::shard_message::Message;
@@ -44,7 +44,7 @@ impl Shard {
     }
 
     fn can_store_flushes(&self) -> bool {
-        self.view.version() >= PROVENANCE_VERSION && self.view.is_active(self.options.me)
+        self.view.has(Capability::Flushes) && self.view.is_active(self.options.me)
     }
 
     /// Keeps the flush record in a message that this node rejects because it has yet to learn of its membership.

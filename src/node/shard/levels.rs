@@ -16,7 +16,7 @@ use crate::node::io::{RequestTicket, Traffic};
 use crate::node::replica::Overlay;
 use crate::node::shortcuts::Shortcuts;
 use crate::node::{freshness, probes, serial, session};
-use crate::ring::record::SNAPSHOTS_VERSION;
+use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::levels::{AskedOperation, Bounds, LevelBody, LevelMessage, Probe};
 use crate::wire::message::{PeerMessage, Ticket};
@@ -87,7 +87,7 @@ impl Shard {
             session::check(token, &self.view, now.wall_ms, self.options.clock_ahead_max_ms)?;
         }
         let is_serial = serial::applies(request, terms, &self.view)?;
-        let is_too_new = (is_serial || terms.is_bounded()) && self.view.version() < SNAPSHOTS_VERSION;
+        let is_too_new = (is_serial || terms.is_bounded()) && !self.view.has(Capability::Terms);
         if is_too_new { Err(TermsError::NotFinalized) } else { Ok(is_serial) }
     }
 
@@ -117,13 +117,13 @@ impl Shard {
         overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
-        let is_unwanted = self.view.version() < SNAPSHOTS_VERSION
+        let is_unwanted = !self.view.has(Capability::Terms)
             || partition.0 >= self.view.layout.partitions
             || self.fences.refuses(&self.view, from);
         // A node that has lost its disk stores writes before it learns the cluster version, and a fenced sender is told so.
         if is_unwanted && !matches!(body, LevelBody::Writes(_)) {
             if let LevelBody::Flush { id, news } = body
-                && self.view.version() < SNAPSHOTS_VERSION
+                && !self.view.has(Capability::Terms)
             {
                 self.background.flushes.keep_early(from, (partition, id), news);
             }

@@ -43,8 +43,8 @@ use std::sync::Arc;
 use crate::data::clock::Now;
 use crate::data::id::{Incarnation, NodeId, Partition, mix64};
 use crate::data::op::RequestError;
+use crate::ring::capability::Capability;
 use crate::ring::lanes::LaneMap;
-use crate::ring::record::PROVENANCE_VERSION;
 use crate::ring::view::View;
 use crate::storage::{StoreError, Tables};
 use crate::wire::message::{Body, PeerMessage, Refusal, Ticket};
@@ -392,7 +392,7 @@ impl Shard {
     pub(crate) fn packing(&mut self) -> Packing {
         let ShardOptions { lane, lanes, objects_bytes, planted, .. } = self.options;
         let bytes_max = log_records::memory_bytes(objects_bytes.saturating_mul(lanes.into())) / u64::from(lanes);
-        let packs = self.view.version() >= PROVENANCE_VERSION && self.replica.shortcuts.allows(Shortcut::LogRecord);
+        let packs = self.view.has(Capability::LogRecords) && self.replica.shortcuts.allows(Shortcut::LogRecord);
         // A healthy cluster trims an entry after one to two times `log_keep_us`.
         let (now_us, age_max_us) = (self.replica.now_us, self.options.log_keep_us.saturating_mul(3));
         Packing { lane, now_us, age_max_us, bytes_max: if packs { bytes_max as usize } else { 0 }, bug: planted }
@@ -434,7 +434,7 @@ impl Shard {
         self.expiries.collect(out);
         self.apply_scan_lookups(out);
         self.background.flushes.collect(out);
-        if self.view.version() >= PROVENANCE_VERSION {
+        if self.view.has(Capability::SharedIncrements) {
             self.replica.unshared.attach(&mut out.sends);
         }
         self.key_lister.finish(overlay);

@@ -15,7 +15,7 @@ use crate::data::id::mix64;
 use crate::data::object::Object;
 use crate::data::path::Component;
 use crate::data::row::{Generation, Register};
-use crate::ring::record::SNAPSHOTS_VERSION;
+use crate::ring::capability::Capability;
 
 /// The bits of a generation's number that identify its pool. The other 44 distinguish the generations of one key.
 const TAG_BITS: u64 = (1 << 20) - 1;
@@ -45,7 +45,7 @@ impl<'a> GenerationPool<'a> {
     /// `period` identifies the coordinator's process and the period in which it has reached the same nodes.
     pub fn new(period: [u64; 3], cluster_version: u16, probed: Option<&'a Object>) -> Self {
         let tag = period.into_iter().fold(0, |hash, part| mix64(hash ^ part)) & TAG_BITS | 1;
-        Self { tag, probed, takes_expiring_values: cluster_version >= SNAPSHOTS_VERSION }
+        Self { tag, probed, takes_expiring_values: Capability::PooledExpiries.is_in(cluster_version) }
     }
 
     /// Turns the number of a new generation into one that belongs to this pool.

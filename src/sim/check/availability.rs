@@ -35,7 +35,7 @@ use crate::data::op::RequestError;
 use crate::data::rerun::Rerun;
 use crate::node::coordinator::{plan, rejected_elsewhere, removals_lost};
 use crate::node::replies::reply_lost;
-use crate::ring::record::SNAPSHOTS_VERSION;
+use crate::ring::capability::Capability;
 use crate::sim::exemption::Exemption;
 use crate::wire::carriers::op::Decoded;
 
@@ -85,7 +85,7 @@ pub(crate) fn check(
     if world.exempts(Exemption::FirstReplyMissing, call, misses_coordinator && *error == reply_lost()) {
         return Ok(());
     }
-    let has_unstored_reply = view.version() < SNAPSHOTS_VERSION && world.ghost.minted(call.op_id()).next().is_some();
+    let has_unstored_reply = !view.has(Capability::StoredReplies) && world.ghost.minted(call.op_id()).next().is_some();
     if world.exempts(Exemption::OldVersion, call, has_unstored_reply && *error == reply_lost()) {
         return Ok(());
     }

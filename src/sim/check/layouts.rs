@@ -26,7 +26,8 @@ use crate::data::mutation::Mutation;
 use crate::node::control::ControlState;
 use crate::node::replica::stores_operation;
 use crate::node::replica::sync::snapshot::context_after_start;
-use crate::ring::record::{FIRST_VERSION, Phase, Record};
+use crate::ring::capability::Capability;
+use crate::ring::record::{Phase, Record};
 use crate::ring::view::View;
 use crate::sim::exemption::Exemption;
 use crate::sim::oracle::Knowledge;
@@ -45,7 +46,7 @@ pub(crate) fn record(world: &World, record: &Record) -> Result<(), String> {
             Err(format!("one epoch has {record:?} and {:?}", known.record))
         };
     }
-    if record.version > FIRST_VERSION && !moves.old_release.is_empty() {
+    if record.has(Capability::Record) && !moves.old_release.is_empty() {
         return Err(format!("the upgrade was finalized while {:?} run the first release", moves.old_release));
     }
     let before = moves.latest();

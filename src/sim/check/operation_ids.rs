@@ -10,12 +10,12 @@ use super::super::world::World;
 use super::floors;
 use crate::data::id::OpId;
 use crate::node::replica::stores_operation;
-use crate::ring::record::RECORD_VERSION;
+use crate::ring::capability::Capability;
 use crate::sim::exemption::Exemption;
 
 pub(crate) fn replicated(world: &World) -> Result<(), String> {
     let view = world.placement();
-    if world.exempts_event(Exemption::OldVersion, 0, view.version() < RECORD_VERSION)
+    if world.exempts_event(Exemption::OldVersion, 0, !view.has(Capability::OperationSync))
         || world.exempts_event(Exemption::WrongClock, 0, has_clock_leap(&world.plan))
     {
         return Ok(());

@@ -21,7 +21,7 @@ use crate::data::clock::Hlc;
 use crate::data::collect::CollectTree;
 use crate::data::consistency::Level;
 use crate::data::op::{Key, Op, Reply};
-use crate::ring::record::PROVENANCE_VERSION;
+use crate::ring::capability::Capability;
 use crate::sim::exemption::Exemption;
 
 /// Each write's timestamp is compared with those of this many preceding writes.
@@ -158,7 +158,7 @@ fn deletions_win(world: &World, key: &Key, story: &[Write]) -> Result<(), String
         let (asks, owners) = (deletion.request.consistency, world.fewest_owners_around(receipt.layout));
         let is_majority = [asks.read, asks.write].iter().all(|level| level.needed(owners) > owners / 2);
         let is_old = || {
-            any_view_between(world, deletion.begun_us, deletion.ended_us, |view| view.version() < PROVENANCE_VERSION)
+            any_view_between(world, deletion.begun_us, deletion.ended_us, |view| !view.has(Capability::BlindDeletions))
         };
         let has_lost_copy = || {
             stored

@@ -32,7 +32,7 @@ use crate::data::sorted::{self, Position, Range, Scored, Selection, SortedOp};
 use crate::data::types::Type;
 use crate::node::coordinator::plan;
 use crate::node::replica::ordered::{legacy, score_index};
-use crate::ring::record::PROVENANCE_VERSION;
+use crate::ring::capability::Capability;
 use crate::sim::exemption::Exemption;
 use crate::storage::{Space, Storage};
 use crate::wire::carriers::op::Decoded;
@@ -289,7 +289,7 @@ fn may_show_sketch(look: &Look, key: &Key, seen: &Sketch) -> Result<(), String> 
 }
 
 fn indexes(world: &World) -> Result<(), String> {
-    let is_finalized = world.placement().version() >= PROVENANCE_VERSION;
+    let is_finalized = world.placement().has(Capability::ShortIndexes);
     let implied_by = |prefix: &[u8], object: &Object| {
         let entries = score_index::implied_by(prefix, object);
         if is_finalized { entries } else { legacy::earlier_forms(prefix, entries) }

@@ -17,7 +17,7 @@ use super::client::Effect;
 use super::streams::Stream;
 use super::workloads::{COUNTER, LEDGERS, MOVED, QUEUE, key};
 use crate::data::id::{OpId, hash64};
-use crate::ring::record::PROVENANCE_VERSION;
+use crate::ring::capability::Capability;
 use crate::sim::check::{Reader, has_holder_lost_data, is_intact_owner, may_loss_hide};
 use crate::sim::exemption::Exemption;
 use crate::sim::plan::NetworkConditions;
@@ -184,7 +184,7 @@ impl Record {
 /// Returns true if every node gives the latest guarantees at this time. A member may need a moment to learn of an upgrade.
 fn is_finalized(world: &World, at_us: u64) -> bool {
     let earlier = world.moves.as_ref().map(|moves| &moves.at(at_us.saturating_sub(LEARNING_US)).view);
-    earlier.unwrap_or(world.placement()).version() >= PROVENANCE_VERSION
+    earlier.unwrap_or(world.placement()).has(Capability::Provenance)
 }
 
 impl Keys {

@@ -18,7 +18,7 @@ use crate::data::op::{Key, Op};
 use crate::host::clock::mono_us;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime::sleep;
-use crate::ring::record::PROVENANCE_VERSION;
+use crate::ring::capability::Capability;
 use crate::sim::check::{Reader, may_loss_hide};
 use crate::sim::exemption::Exemption;
 use crate::sim::world::World;
@@ -195,7 +195,7 @@ impl Flushes {
     }
 
     pub fn follow(&mut self, world: &World) {
-        self.has_cutoffs = world.placement().version() >= PROVENANCE_VERSION;
+        self.has_cutoffs = world.placement().has(Capability::Flushes);
         self.is_healthy = world.is_healthy();
     }
 

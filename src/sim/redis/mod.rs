@@ -27,7 +27,7 @@ use crate::data::id::hash64;
 use crate::data::op::RequestError;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime::SimulatedProcess;
-use crate::ring::record::PROVENANCE_VERSION;
+use crate::ring::capability::Capability;
 use crate::sim::check::latency::{self, Sample};
 use crate::sim::level_load::has_serial;
 use crate::sim::plan::tail::TIMED;
@@ -186,7 +186,7 @@ impl Redis {
     }
 
     pub fn read_final_state(&mut self, cluster_version: u16) {
-        if !self.consumer.is_finished() && cluster_version >= PROVENANCE_VERSION {
+        if !self.consumer.is_finished() && Capability::Feed.is_in(cluster_version) {
             let client = self.client();
             self.clients.spawn(mirror::read_final_state(client, self.mirror.clone()));
         }

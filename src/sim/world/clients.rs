@@ -9,7 +9,7 @@ use crate::data::id::OpId;
 use crate::data::op::{Key, Op, Outcome, Request, Response};
 use crate::node::coordinator::plan;
 use crate::node::event::{ClientRequest, Event as Input};
-use crate::ring::record::SNAPSHOTS_VERSION;
+use crate::ring::capability::Capability;
 use crate::sim::check::{availability, layouts};
 use crate::sim::history::{Call, End};
 use crate::sim::load;
@@ -155,7 +155,7 @@ impl World {
         let (number, client) = (self.history.calls.len(), self.clients.len());
         let mut random = [0; 10];
         random[..8].copy_from_slice(&(number as u64).to_be_bytes());
-        if self.placement().version() >= SNAPSHOTS_VERSION {
+        if self.placement().has(Capability::Terms) {
             self.levels.note_final(number, &key);
         }
         let request = Request {

@@ -10,7 +10,7 @@ use crate::data::op::{Key, Op, Reply, Request, RequestError, Response};
 use crate::data::terms::{Proof, Terms, TermsError};
 use crate::data::token::SessionToken;
 use crate::node::policies::{self, Sources};
-use crate::ring::record::SNAPSHOTS_VERSION;
+use crate::ring::capability::Capability;
 use crate::ring::view::View;
 use crate::sim::check::proofs;
 use crate::sim::check::votes::Votes;
@@ -155,7 +155,7 @@ impl World {
         terms.session = terms.session.map(|_| held.token.clone());
         let (number, is_serial) =
             (self.history.calls.len(), terms.serial.unwrap_or(self.placement().is_serial(&step.key)));
-        let is_finalized = self.all_views(|view| view.version() >= SNAPSHOTS_VERSION);
+        let is_finalized = self.all_views(|view| view.has(Capability::Terms));
         let call = LevelCall { terms, wish, is_serial, is_finalized, session: held.session, ..LevelCall::default() };
         self.levels.calls.insert(number, call);
         self.levels.clients.insert(client, LevelClient { previous: Some(number), ..held });

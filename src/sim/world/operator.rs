@@ -3,9 +3,10 @@
 use super::events::Event;
 use super::{World, layout};
 use crate::node::control::ControlState;
+use crate::ring::capability::Capability;
 use crate::ring::circle::Fallbacks;
 use crate::ring::layout::Layout;
-use crate::ring::record::{Command, FIRST_VERSION, LATEST_VERSION, Record};
+use crate::ring::record::{Command, LATEST_VERSION, Record};
 use crate::sim::exemption::Exemption;
 use crate::sim::level_load;
 use crate::sim::plan::Plan;
@@ -94,7 +95,7 @@ impl World {
 
     /// Sometimes stops a member of a large cluster and evicts it, after which it never returns.
     fn lose_machine(&mut self, record: &Record, random: &mut Random) {
-        if self.plan.nodes < LARGE || record.version == FIRST_VERSION || !record.is_stable() || random.chance(500_000) {
+        if self.plan.nodes < LARGE || !record.has(Capability::Record) || !record.is_stable() || random.chance(500_000) {
             return;
         }
         let members = self.members();
@@ -122,7 +123,7 @@ impl World {
 
     fn choose_command(&self, record: &Record, random: &mut Random) -> Option<Command> {
         let stopped = self.members().into_iter().find(|node| !self.nodes[*node].is_running());
-        if record.version == FIRST_VERSION || record.version < LATEST_VERSION && random.chance(40_000) {
+        if !record.has(Capability::Record) || record.version < LATEST_VERSION && random.chance(40_000) {
             Some(Command::Finalize)
         } else if let Some(policy) = level_load::policies(&self.plan).find(|policy| !record.policies.contains(policy)) {
             Some(Command::AddPolicy(policy))

@@ -18,7 +18,7 @@ use crate::data::step::StepOp;
 use crate::data::stream::StreamOp;
 use crate::data::stream_group::GroupOp;
 use crate::data::types::Type;
-use crate::ring::record::{PROVENANCE_VERSION, RECORD_VERSION, SNAPSHOTS_VERSION};
+use crate::ring::capability::Capability;
 use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
 use crate::wire::message::Collection;
 use crate::wire::unit::{Action, Envelope};
@@ -101,15 +101,15 @@ impl Decoded {
         let Some(carried) = self.0.as_deref() else { return Ok(()) };
         let is_malformed = matches!(carried, Carried::Malformed(_));
         let needed = match self.operation(op) {
-            Operation::List(_) => Some((SNAPSHOTS_VERSION, Feature::Lists)),
-            Operation::Stream(_) | Operation::Group(_) => Some((PROVENANCE_VERSION, Feature::Streams)),
-            Operation::Sorted(_) | Operation::HyperLogLog(_) => Some((RECORD_VERSION, Feature::NewTypes)),
-            Operation::Siblings(_) if is_malformed => Some((RECORD_VERSION, Feature::NewTypes)),
+            Operation::List(_) => Some((Capability::Lists, Feature::Lists)),
+            Operation::Stream(_) | Operation::Group(_) => Some((Capability::Streams, Feature::Streams)),
+            Operation::Sorted(_) | Operation::HyperLogLog(_) => Some((Capability::SortedSets, Feature::NewTypes)),
+            Operation::Siblings(_) if is_malformed => Some((Capability::SortedSets, Feature::NewTypes)),
             Operation::Key(_) | Operation::String(_) | Operation::Counter(_) | Operation::Flag(_) => None,
             Operation::Set(_) | Operation::Hash(_) | Operation::Siblings(_) => None,
             Operation::Flush(_) | Operation::Step(_) => None,
         };
-        if let Some((_, feature)) = needed.filter(|(version, _)| cluster_version < *version) {
+        if let Some((_, feature)) = needed.filter(|(capability, _)| !capability.is_in(cluster_version)) {
             return Err(Failure::NotFinalized(feature).into());
         }
         if is_malformed { Err(Failure::Invalid(Invalid::Malformed).into()) } else { Ok(()) }
@@ -288,6 +288,7 @@ impl GroupOp {
 mod tests {
     use super::*;
     use crate::data::sorted::ScoreRule;
+    use crate::ring::record::RECORD_VERSION;
 
     #[test]
     fn the_encoding_is_part_of_the_protocol() {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use tokio::sync::Semaphore;
 
-use crate::api::backend::Backend;
+use crate::api::backend::{Backend, Capabilities};
 use crate::api::resp::execute::request;
 use crate::api::resp::keys::paged_read;
 use crate::api::resp::keys::scanner::Scanner;
@@ -27,6 +27,7 @@ use crate::data::op::{Key, Op, Outcome, Reply, RequestError};
 use crate::host::member::Member;
 use crate::host::{runtime, submit};
 use crate::node::flush::{FlushMode, FlushOrder};
+use crate::ring::capability::Capability;
 use crate::wire::flush::{FlushRecord, PauseRequest};
 
 const DELETES_AT_ONCE: usize = 128;
@@ -54,7 +55,8 @@ pub(in crate::api::resp) async fn run<B: Backend>(
     let _permit = permits.try_acquire_owned().map_err(|_| ErrorReply::overloaded("too many flushes are running"))?;
     let scope = Scope { namespace, ..Scope::default() }.read_at(terms.consistency.read);
     let flush = Flush { backend, scope, terms, budget, deleted: AtomicU64::new(0) };
-    let Some(node) = flush.backend.member().filter(|_| flush.backend.has_version_9() && flush.backend.takes_requests())
+    let Some(node) =
+        flush.backend.member().filter(|_| flush.backend.has(Capability::Flushes) && flush.backend.takes_requests())
     else {
         return flush.delete_all().await.map(|()| Frame::OK).map_err(|error| flush.stopped(error));
     };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::api::backend::{Backend, Through};
+use crate::api::backend::{Backend, Capabilities, Through};
 use crate::data::consistency::Receipt;
 use crate::data::list::{self, Element, End, ListOp};
 use crate::data::op::{Op, Reply, Request, RequestError, Response};
@@ -16,6 +16,7 @@ use crate::data::operation::Operation;
 use crate::data::types::Type;
 use crate::host::paged_delete::StepExecutor;
 use crate::host::reply::HungUp;
+use crate::ring::capability::Capability;
 use crate::wire::carriers::op::{Decoded, carried_type};
 
 /// The most elements that one request reads or removes. Unit tests have low limits, so that short lists need pages.
@@ -41,7 +42,7 @@ pub(in crate::api::resp) fn applies(op: &Op) -> bool {
 }
 
 fn may_page<B: Backend>(backend: &B, request: &Request) -> bool {
-    !request.remember && backend.has_version_8() && !backend.is_serial(&request.key)
+    !request.remember && backend.has(Capability::CollectionSteps) && !backend.is_serial(&request.key)
 }
 
 /// Returns the request in the form that fails early if the command needs pages.

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use crate::api::backend::Backend;
+use crate::api::backend::{Backend, Capabilities};
 use crate::api::resp::cluster::failover;
 use crate::api::resp::cluster::placement::Placement;
 use crate::api::resp::plan::{RequestOptions, Scope};
@@ -16,6 +16,7 @@ use crate::data::op::{RequestError, ScanPage, ScanRequest};
 use crate::data::scan_rounds::NARROW_ROUND;
 use crate::host::access::Caller;
 use crate::host::submit;
+use crate::ring::capability::Capability;
 use crate::wire::carriers::scan::{FULL_PAGE_KEYS, ScanMode, cutoff_in};
 
 /// The most partitions in a round of short pages.
@@ -61,7 +62,7 @@ impl<'a, B: Backend> Scanner<'a, B> {
             partitions: layout.partitions,
             needs_majority: scope.needs_majority,
             owners: terms.consistency.read.needed(layout.replicas),
-            has_modes: backend.has_version_9(),
+            has_modes: backend.has(Capability::ScanModes),
         }
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::order::{Order, has_policy};
 use super::runner::Runner;
 use super::step::{ReadyCommand, Work};
-use crate::api::backend::{Backend, has_bug};
+use crate::api::backend::{Backend, Capabilities, has_bug};
 use crate::api::resp::execute::{self, action_request, send_action};
 use crate::api::resp::guarantees::Guarantees;
 use crate::api::resp::keys::paged_stream::Paged;
@@ -25,6 +25,7 @@ use crate::host::runtime;
 use crate::node::coordinator::unit::lock_set::TIMEOUTS_MAX;
 use crate::node::coordinator::waited_too_long;
 use crate::node::injected_bugs::InjectedBug;
+use crate::ring::capability::Capability;
 use crate::ring::slot::slot;
 use crate::wire::bundle::{self, Bundle, COMMANDS_MAX, Command, Decline, Turn, Verdict};
 use crate::wire::unit::{Action, LockId};
@@ -73,7 +74,7 @@ impl Runner {
         let is_single = Source::of(op).is_none()
             && Paged::of(op) != Some(Paged::Group)
             && !(op.is_read() && paged_read::is_whole(op));
-        let may_run = self.backend.has_version_9()
+        let may_run = self.backend.has(Capability::Bundles)
             && !has_policy(&self.backend, key)
             && step.keeps_level(&self.backend, key)
             && key.bytes.len() + op.payload_bytes() <= COMMANDS_BYTES_MAX;

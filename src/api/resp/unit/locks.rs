@@ -10,7 +10,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::sync::oneshot;
 
 use super::order::has_policy;
-use crate::api::backend::{Backend, injected_bug};
+use crate::api::backend::{Backend, Capabilities, injected_bug};
 use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::booking::Reservations;
 use crate::api::resp::execute::send_action;
@@ -24,7 +24,8 @@ use crate::host::reply::HungUp;
 use crate::host::runtime;
 use crate::node::coordinator::LOCK_TIMEOUT_US;
 use crate::node::coordinator::unit::lock_set::{LockSet, TIMEOUTS_MAX};
-use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
+use crate::ring::capability::Capability;
+use crate::ring::record::RECORD_VERSION;
 use crate::ring::slot::slot;
 use crate::wire::unit::{Action, LockId};
 
@@ -43,7 +44,7 @@ pub(super) fn cluster_version(backend: &DynBackend) -> u16 {
 
 /// Returns true if the cluster version lets a unit hold several keys.
 pub(super) fn has_multi_key_units(backend: &DynBackend) -> bool {
-    cluster_version(backend) >= SNAPSHOTS_VERSION
+    Capability::MultiKeyUnits.is_in(cluster_version(backend))
 }
 
 /// Returns the options of the requests for the lock of `key`. The key's policy applies if it decides whether other zones
@@ -77,7 +78,7 @@ impl Locks {
         own: Choices,
     ) -> Self {
         let mut slots: BTreeSet<u16> = keys.iter().map(|key| slot(&key.bytes)).collect_tree();
-        if !backend.has_version_8() || slots.len() > 1 && keys.len() > CONFIRMED_KEYS_MAX {
+        if !backend.has(Capability::Confirmations) || slots.len() > 1 && keys.len() > CONFIRMED_KEYS_MAX {
             slots.clear();
         }
         let mut lock_set = LockSet::new(unit, terms.timeout_us, injected_bug(backend));

@@ -12,7 +12,7 @@ use super::order::common_slot;
 use super::publishing::ignores_receivers;
 use super::runner::Runner;
 use super::script::{Invocation, own_reply};
-use crate::api::backend::Backend;
+use crate::api::backend::{Backend, Capabilities};
 use crate::api::resp::guarantees::Guarantees;
 use crate::api::resp::plan::RequestOptions;
 use crate::api::resp::protocol::frame::Frame;
@@ -23,6 +23,7 @@ use crate::data::consistency::{Level, Receipt};
 use crate::data::op::{Op, Request, RequestError};
 use crate::data::terms::Terms;
 use crate::host::clock::mono_us;
+use crate::ring::capability::Capability;
 use crate::wire::bundle::{Decline, Turn, Verdict, Work};
 use crate::wire::codec;
 use crate::wire::proxy::ScriptCall;
@@ -128,7 +129,7 @@ impl Runner {
         guarantees: &Guarantees,
     ) -> Option<RequestOptions> {
         let parts = invocation.keys.iter().chain(&invocation.arguments).chain([source]);
-        let fits = self.backend.has_version_9()
+        let fits = self.backend.has(Capability::Bundles)
             && guarantees.promise().is_none()
             && common_slot(&invocation.declared).is_some()
             && parts.map(|part| part.len() + size_of::<Bytes>()).sum::<usize>() <= CALL_BYTES_MAX

@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use super::locks::LockRoute;
 use super::order::has_policy;
 use super::serial::SerialRoute;
-use crate::api::backend::Backend;
+use crate::api::backend::{Backend, Capabilities};
 use crate::api::resp::context::Server;
 use crate::api::resp::pop::Source;
 use crate::api::resp::recovery::OpenPop;
@@ -23,6 +23,7 @@ use crate::host::reply::{HungUp, Reply};
 use crate::host::runtime;
 use crate::host::stall_detector::Absence;
 use crate::node::coordinator::attempt_unknown;
+use crate::ring::capability::Capability;
 use crate::ring::layout::Layout;
 use crate::wire::status::NodeStatus;
 use crate::wire::unit::Envelope;
@@ -124,7 +125,8 @@ impl Routed {
     /// Returns true if a pop has failed because an owner that may have run it still does not answer. A repetition would only
     /// keep the client waiting for the same error.
     fn awaits_failed_owner(&self, key: &Key, first: &Response) -> bool {
-        let is_unknown = first.result.as_ref().is_err_and(|error| *error == attempt_unknown()) && self.has_version_9();
+        let is_unknown =
+            first.result.as_ref().is_err_and(|error| *error == attempt_unknown()) && self.has(Capability::PopRecovery);
         self.sender.backend.member().filter(|_| is_unknown).is_some_and(|node| {
             let view = node.view();
             let mut owners = view.owners(view.partition_of(&key.bytes));

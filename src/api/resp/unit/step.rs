@@ -24,7 +24,7 @@ use crate::data::id::Namespace;
 use crate::data::op::{Key, Op, Request};
 use crate::data::terms::Terms;
 use crate::host::member::Member;
-use crate::ring::record::RECORD_VERSION;
+use crate::ring::capability::Capability;
 
 /// The work of one command.
 pub(super) enum Work {
@@ -252,6 +252,6 @@ fn keys_to_lock(resolved: &Resolved, keys: &[Key], namespace: Namespace, backend
     }
     // Releases run the commands of these groups at version 5, where a request for a lock fails.
     let is_released = matches!(resolved.command.group, "string" | "set" | "generic");
-    let has_turn = keys.len() == 1 && (!is_released || cluster_version(backend) >= RECORD_VERSION);
+    let has_turn = keys.len() == 1 && (!is_released || Capability::Units.is_in(cluster_version(backend)));
     if has_turn { keys.to_vec() } else { Vec::new() }
 }

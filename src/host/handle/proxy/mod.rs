@@ -18,8 +18,8 @@ use crate::host::clock;
 use crate::host::locks::lock;
 use crate::host::reply::{Answered, Requester};
 use crate::net::link::{Link, SendError};
+use crate::ring::capability::Capability;
 use crate::ring::departures::Departures;
-use crate::ring::record::{OUTCOMES_VERSION, SNAPSHOTS_VERSION};
 use crate::ring::view::View;
 use crate::wire::frame::{Class, FrameError};
 use crate::wire::peer_frame::PeerFrame;
@@ -131,7 +131,7 @@ impl Handle {
         let view = self.view();
         let members = view.owners(partition).chain(view.stand_ins(partition)).filter(|node| view.is_up(*node));
         let mut links = members.filter_map(|node| self.inner.shared.peers.control_link(node));
-        links.find(|link| link.protocol().version() >= SNAPSHOTS_VERSION)
+        links.find(|link| link.protocol().has(Capability::Proxying))
     }
 
     pub(super) fn proxy_request(&self, link: &Link, request: Request, requester: Requester) {
@@ -141,7 +141,7 @@ impl Handle {
         let lost = self.refused(RequestError::Disconnected { node: link.peer().name().into(), mutation });
         let (link, ticket) = (link.clone(), clock::random_u64());
         let message = match requester.terms.clone() {
-            Some(terms) => match terms.fallback.filter(|_| link.protocol().version() >= OUTCOMES_VERSION) {
+            Some(terms) => match terms.fallback.filter(|_| link.protocol().has(Capability::LevelPolicies)) {
                 Some(fallback) => ProxyMessage::RequestWithFallback { request, deadline_ms, terms, fallback },
                 None => ProxyMessage::RequestWithTerms { request, deadline_ms, terms },
             },

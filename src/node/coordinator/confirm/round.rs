@@ -27,7 +27,7 @@ use crate::node::io::ShardOptions;
 use crate::node::probes::{PeerLanes, Probed};
 use crate::node::replica::Replica;
 use crate::node::shortcuts::Shortcut;
-use crate::ring::record::PROVENANCE_VERSION;
+use crate::ring::capability::Capability;
 use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::levels::{AskedOperation, LevelBody, Probe, ProbeReply};
@@ -316,7 +316,7 @@ impl Coordinator {
         quorum: &Quorum,
         patience_us: u64,
     ) -> SmallVec<[NodeId; 4]> {
-        if cx.view.version() < PROVENANCE_VERSION || !cx.replica.shortcuts.allows(Shortcut::Round) {
+        if !cx.view.has(Capability::Rounds) || !cx.replica.shortcuts.allows(Shortcut::Round) {
             return SmallVec::new();
         }
         let answers = |node: &NodeId| {

@@ -19,7 +19,7 @@ use super::{Coordinator, Origin, RequestContext};
 use crate::data::id::{NodeId, Partition};
 use crate::node::effects::Effects;
 use crate::node::io::Traffic;
-use crate::ring::record::PROVENANCE_VERSION;
+use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::forwarding::{Forwarding, ForwardingBody, Leg};
 use crate::wire::levels::{LevelBody, LevelMessage};
@@ -29,7 +29,7 @@ const CHECK_US: u64 = 25_000;
 
 #[inline]
 pub(super) fn has_leases(cx: &RequestContext) -> bool {
-    cx.view.version() >= PROVENANCE_VERSION
+    cx.view.has(Capability::Leases)
 }
 
 /// The way to a peer's shard. `hop` is the peer itself or a relay.

@@ -27,7 +27,7 @@ use crate::node::replica::garbage::Omit;
 use crate::node::replica::read;
 use crate::node::types::facts::Reach;
 use crate::node::types::needs::{Handling, Needs};
-use crate::ring::record::{OUTCOMES_VERSION, PROVENANCE_VERSION};
+use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::carriers;
 use crate::wire::levels::LevelBody;
@@ -384,7 +384,7 @@ impl Coordinator {
         // forwarding node has had the write applied elsewhere, and a removal would then see entries that must stay.
         let op_id = running.request.op_id.filter(|_| !running.needs.is_read());
         let body = Body::Read { ticket, key: running.request.key.clone(), scope: reads.scope.clone(), digest, op_id };
-        if running.needs_majority_writes() && cx.view.version() < OUTCOMES_VERSION {
+        if running.needs_majority_writes() && !cx.view.has(Capability::DecidedReads) {
             return cx.out.send_level(to, running.partition, LevelBody::DecidedRead(Box::new(body)));
         }
         self.send(cx, to, running.partition, body);
@@ -709,7 +709,7 @@ fn read_locally(
     cx.replica.objects.hits += u64::from(plain.is_some());
     let (omit, wall_ms) = abridged::abridgement(cx, running);
     let may_abridge = alone && !running.skips_digests
-        || matches!(reads.reread, Reread::NotSent) && cx.view.version() >= PROVENANCE_VERSION;
+        || matches!(reads.reread, Reread::NotSent) && cx.view.has(Capability::AbridgedReads);
     let is_abridged = may_abridge && plain.is_none() && cx.replica.is_cluttered(key);
     let rows = if plain.is_some() {
         Vec::new()

@@ -19,7 +19,7 @@ use crate::node::coordinator::request::InFlightRequest;
 use crate::node::coordinator::{AWAITED_US, Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
-use crate::ring::record::PROVENANCE_VERSION;
+use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Role};
 
@@ -71,14 +71,14 @@ impl InFlightRequest {
         let is_only_attempt =
             self.is_sole() && self.request.fresh && !self.request.remember && self.unit.action.is_none();
         let may_have_marker = !is_only_attempt
-            && cx.view.version() >= PROVENANCE_VERSION
+            && cx.view.has(Capability::Provenance)
             && cx.options.planted != InjectedBug::AttemptsAllKept;
         self.request.op_id.filter(|_| may_have_marker && self.operation().rerun() == Rerun::Supersedes)
     }
 
     /// Returns the provenance of the entries that the write adds now.
     pub(in crate::node::coordinator) fn provenance(&self, cx: &RequestContext) -> Option<Provenance> {
-        let is_recorded = cx.view.version() >= PROVENANCE_VERSION && cx.replica.incarnation != Incarnation::SERIAL;
+        let is_recorded = cx.view.has(Capability::Provenance) && cx.replica.incarnation != Incarnation::SERIAL;
         let written_ms = if cx.options.planted == InjectedBug::ExpiryTakesLaterWrites { 0 } else { cx.now.wall_ms };
         is_recorded.then(|| Provenance { written_ms, operation: self.supersedable(cx).map(OperationTag::of) })
     }

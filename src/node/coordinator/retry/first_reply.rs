@@ -20,7 +20,7 @@ use crate::node::replica::Replica;
 use crate::node::replies::{NewestReply, ReplyRow, StoredReply, expiring_string, id_reused, reply_lost, until_ms};
 use crate::node::shortcuts::Shortcut;
 use crate::node::types::needs::Handling;
-use crate::ring::record::{OUTCOMES_VERSION, PROVENANCE_VERSION, SNAPSHOTS_VERSION};
+use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::carriers::first_reply::CARRIED_BYTES_MAX;
 use crate::wire::levels::{LevelBody, RecentReply};
@@ -89,20 +89,20 @@ impl InFlightRequest {
     /// Returns where the reply to this write is kept, if it is. The leader of serial commands stores their replies itself.
     #[inline]
     pub(in crate::node::coordinator) fn reply_keeping(&self, cx: &RequestContext) -> Option<Keeping> {
-        let (request, version) = (&self.request, cx.view.version());
+        let request = &self.request;
         let is_only_attempt = self.is_sole() && request.fresh;
-        let (keeping, since) = if self.has_one_possible_reply() {
+        let (keeping, needed) = if self.has_one_possible_reply() {
             // Only a row shows that a client has used the ID before, for another write.
-            (request.remember && !request.fresh).then_some((Keeping::Row, OUTCOMES_VERSION))?
+            (request.remember && !request.fresh).then_some((Keeping::Row, Capability::ExactReplies))?
         } else if request.remember
             || self.needs.handling == Handling::HandsOut && self.lock_id().is_none() && !is_only_attempt
         {
-            (Keeping::Row, SNAPSHOTS_VERSION)
+            (Keeping::Row, Capability::StoredReplies)
         } else {
             // The node that drives a transaction may repeat one of its commands.
-            (!is_only_attempt || self.lock_id().is_some()).then_some((Keeping::Memory, OUTCOMES_VERSION))?
+            (!is_only_attempt || self.lock_id().is_some()).then_some((Keeping::Memory, Capability::ExactReplies))?
         };
-        let is_kept = version >= since
+        let is_kept = cx.view.has(needed)
             && !self.unit.is_sent_once
             && request.op_id.is_some()
             && cx.replica.incarnation != Incarnation::SERIAL
@@ -180,7 +180,7 @@ impl Coordinator {
         // The recovery of a pop repeats it after an unknown outcome, and then reads the string.
         let may_be_recovery = is_stored_pop && running.earlier == Earlier::Unanswered;
         if let Some(FirstReply::Wanted(recall)) = &mut running.first_reply {
-            recall.recovered = (may_be_recovery && cx.view.version() >= PROVENANCE_VERSION).then(|| payload.clone());
+            recall.recovered = (may_be_recovery && cx.view.has(Capability::PopRecovery)).then(|| payload.clone());
             // The duplicate may have found the first attempt only as a hint.
             if let Payload::Delta(hint) = payload
                 && hint.remember == (keeping == Keeping::Row)
@@ -200,7 +200,7 @@ impl Coordinator {
         let may_be_rebuilt = matches!(payload, Payload::ExistingState(_));
         if (row.is_none() || has_record && !may_be_rebuilt)
             && value.len() <= CARRIED_BYTES_MAX
-            && view.version() >= PROVENANCE_VERSION
+            && view.has(Capability::CarriedReplies)
             && cx.replica.shortcuts.allows(Shortcut::CarriedReply)
             && let Some(delta) = delta_with_id(payload)
         {
@@ -384,7 +384,7 @@ impl Coordinator {
         running: &InFlightRequest,
     ) -> Result<Option<Reply>, StoreError> {
         let request = &running.request;
-        if cx.view.version() >= OUTCOMES_VERSION || cx.replica.incarnation == Incarnation::SERIAL {
+        if cx.view.has(Capability::ExactReplies) || cx.replica.incarnation == Incarnation::SERIAL {
             return Ok(None);
         }
         let mut found = NewestReply::default();

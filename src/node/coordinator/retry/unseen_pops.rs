@@ -9,7 +9,7 @@ use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::removal_notes::{ExpiryNote, Removed, add_notes, removals_key};
 use crate::node::replies::expiring_string;
 use crate::node::types::needs::Handling;
-use crate::ring::record::PROVENANCE_VERSION;
+use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::codec;
 
@@ -24,7 +24,7 @@ impl Coordinator {
         object: &Object,
     ) -> Result<(), StoreError> {
         let removes = running.needs.removes_observed() || matches!(running.needs.handling, Handling::SetsExpiry { .. });
-        if !removes || cx.view.version() < PROVENANCE_VERSION || cx.replica.incarnation == Incarnation::SERIAL {
+        if !removes || !cx.view.has(Capability::PopRecovery) || cx.replica.incarnation == Incarnation::SERIAL {
             return Ok(());
         }
         if running.request.remember && running.operation().is_pop() {

@@ -21,7 +21,7 @@ use crate::node::coordinator::request::{InFlightRequest, Paging, ProbeState, Sta
 use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::unit::lock::{REPORT_AFTER_US, still_waiting};
 use crate::node::coordinator::{Coordinator, RequestContext};
-use crate::ring::record::RECORD_VERSION;
+use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
 
@@ -61,7 +61,7 @@ impl InFlightRequest {
         self.is_forwarded()
             && self.needs.is_conditional()
             && self.lock_id().is_none()
-            && cx.view.version() >= RECORD_VERSION
+            && cx.view.has(Capability::WaitReports)
     }
 }
 

@@ -32,7 +32,7 @@ use crate::node::types::facts::Facts;
 use crate::node::types::generation::basis;
 use crate::node::types::mutations::Mutations;
 use crate::node::types::needs::Needs;
-use crate::ring::record::PROVENANCE_VERSION;
+use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::carriers::op::Decoded;
 use crate::wire::message::{Counted, Kept, Refusal, Ticket};
@@ -214,7 +214,7 @@ impl Coordinator {
 
     /// Returns true if this node owns the partition in a stable layout, and expects every owner to store a write.
     fn is_healthy(&self, cx: &RequestContext, partition: Partition) -> bool {
-        cx.view.version() >= PROVENANCE_VERSION
+        cx.view.has(Capability::LightWrites)
             && cx.view.phase().is_none()
             && cx.view.is_owner(partition, cx.options.me)
             && cx.view.owners(partition).all(|owner| self.hears(cx, owner))

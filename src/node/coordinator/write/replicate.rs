@@ -29,7 +29,8 @@ use crate::node::shortcuts::Shortcut;
 use crate::node::types::facts::{Facts, Reach};
 use crate::node::types::generation::TargetGeneration;
 use crate::node::types::needs::{Handling, Needs};
-use crate::ring::record::{PROVENANCE_VERSION, Phase};
+use crate::ring::capability::Capability;
+use crate::ring::record::Phase;
 use crate::storage::StoreError;
 use crate::wire::message::{
     BESIDE_MAX, Body, Counted, Kept, LogRow, PeerMessage, PlacementReport, Refusal, Role, Scope, Ticket,
@@ -594,7 +595,7 @@ impl Coordinator {
 
 /// Encodes a write once for all owners, if it may share their messages. A full batch stays well below the limit for messages.
 pub(super) fn encode_for_batch(cx: &mut RequestContext, delta: &Arc<Delta>) -> Option<EncodedDelta> {
-    let may_join = cx.view.version() >= PROVENANCE_VERSION
+    let may_join = cx.view.has(Capability::SharedMessages)
         && cx.view.owner_count() > 1
         && cx.replica.incarnation != Incarnation::SERIAL
         && delta.bytes() <= BATCHED_BYTES_MAX.min(cx.options.message_bytes_max / (4 * usize::from(WRITES_MAX)))

@@ -16,7 +16,7 @@ use crate::node::coordinator::read::phase::ReadPhase;
 use crate::node::coordinator::request::InFlightRequest;
 use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
-use crate::ring::record::PROVENANCE_VERSION;
+use crate::ring::capability::Capability;
 use crate::wire::message::Ticket;
 
 /// The least time that a `DEL` waits for the nodes beyond its quorum, so that jitter causes no tombstone.
@@ -35,7 +35,7 @@ impl InFlightRequest {
     /// for `WATCH`. A string that it defeats is in no watch's baseline, and so aborts the transaction by its own dot.
     pub(super) fn is_idle_deletion(&self, cx: &RequestContext, object: &Object) -> bool {
         self.receipt.owners() * 2 > cx.view.owner_count()
-            && cx.view.version() >= PROVENANCE_VERSION
+            && cx.view.has(Capability::BlindDeletions)
             && !object.is_visible(cx.now.wall_ms)
     }
 
@@ -43,7 +43,7 @@ impl InFlightRequest {
     /// that `DEL` does not replicate the rows that it has read (`object`).
     pub(super) fn beside_tombstone(&self, cx: &RequestContext, object: &Object) -> Vec<Effect> {
         let may_differ = self.confirmed.is_some() || !self.receipt.disagreed.is_empty();
-        if !may_differ || cx.view.version() < PROVENANCE_VERSION || object.is_visible(cx.now.wall_ms) {
+        if !may_differ || !cx.view.has(Capability::BlindDeletions) || object.is_visible(cx.now.wall_ms) {
             return Vec::new();
         }
         object.rows.iter().filter_map(|(path, row)| earlier_reset(path, row)).collect()
@@ -61,7 +61,7 @@ impl InFlightRequest {
             && !cx.view.is_changing()
             && cx.view.stand_ins(self.partition).all(|node| self.probe.without_hints.contains(node));
         !has_read_circle
-            && (cx.view.version() >= PROVENANCE_VERSION || self.is_weak_deletion(cx, heard))
+            && (cx.view.has(Capability::BlindDeletions) || self.is_weak_deletion(cx, heard))
             && cx.options.planted != InjectedBug::WeakDeletesLeaveNothing
     }
 }
@@ -96,7 +96,7 @@ impl Coordinator {
         if has_free_tombstone
             || !can_read_circle
             || !running.request.fresh
-            || view.version() < PROVENANCE_VERSION
+            || !view.has(Capability::BlindDeletions)
             || running.request.consistency.read == Level::LocalQuorum
             || running.is_weak_deletion(cx, reads.quorum.needed().into())
         {

@@ -6,7 +6,7 @@ use crate::data::id::{NodeId, Partition};
 use crate::node::context::ShardContext;
 use crate::node::repair::Repair;
 use crate::node::replica::sync::snapshot::Head;
-use crate::ring::record::SNAPSHOTS_VERSION;
+use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::control::HandoverBody;
 use crate::wire::message::Ticket;
@@ -58,7 +58,7 @@ impl Repair {
     /// Returns true if the partition may catch up by snapshot: the cluster version supports that, the local copy is
     /// replaceable, and no transfer has failed since the partition's last full sync.
     fn may_take_snapshot(&self, cx: &ShardContext, partition: Partition) -> bool {
-        cx.view.version() >= SNAPSHOTS_VERSION
+        cx.view.has(Capability::Snapshots)
             && cx.replica.is_replaceable(partition)
             && !self.snapshots.failed.contains(&partition)
     }

@@ -11,7 +11,7 @@ use crate::data::list::End;
 use crate::data::path::row_prefix;
 use crate::node::replica::keys::upper_bound;
 use crate::node::replica::{Overlay, Replica, corrupt, decode};
-use crate::ring::record::PROVENANCE_VERSION;
+use crate::ring::capability::Capability;
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 
@@ -95,7 +95,7 @@ pub(crate) fn is_earlier_form(key: &[u8], stored: &[u8], implied: Option<&[u8]>)
 impl Replica {
     /// Runs one bounded step of deleting the descending sections. A replica makes one pass after each start or snapshot.
     pub(crate) fn delete_descending_entries(&mut self, overlay: &mut Overlay) -> Result<(), StoreError> {
-        if self.cluster_version < PROVENANCE_VERSION {
+        if !Capability::ShortIndexes.is_in(self.cluster_version) {
             self.scores.cleaned_upto.clear();
             return Ok(());
         }

@@ -34,7 +34,7 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::arena::Arena;
 use crate::node::replica::rules::Rulebook;
 use crate::node::replica::{Overlay, Replica, corrupt, decode, get_row};
-use crate::ring::record::PROVENANCE_VERSION;
+use crate::ring::capability::Capability;
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 
@@ -238,7 +238,7 @@ impl Replica {
             }
         }
         chains.retain(|chain| chain.ends[0].is_some());
-        if self.cluster_version < PROVENANCE_VERSION && *section == Section::LIST {
+        if !Capability::ShortIndexes.is_in(self.cluster_version) && *section == Section::LIST {
             chains.iter().try_for_each(|chain| legacy::link(overlay, prefix, chain, changed))?;
         }
         match self.arena.concat(&[&[TAG][..], prefix, &[LIST_HEADER][..]]) {

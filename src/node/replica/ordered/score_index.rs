@@ -43,7 +43,7 @@ use crate::node::replica::garbage::{Omit, Skips};
 use crate::node::replica::keys::{tagged, upper_bound};
 use crate::node::replica::rules::Rules;
 use crate::node::replica::{Overlay, Replica, get_row};
-use crate::ring::record::PROVENANCE_VERSION;
+use crate::ring::capability::Capability;
 use crate::storage::{INDEX_TAG, Space, StoreError};
 
 /// The first byte of the index's keys in the metadata space.
@@ -216,7 +216,7 @@ impl Replica {
         }
         rules.cover(overlay, prefix, &object.rows)?;
         let old = entries(prefix, field, &rules.committed().regrouped(object));
-        let is_legacy = self.cluster_version < PROVENANCE_VERSION;
+        let is_legacy = !Capability::ShortIndexes.is_in(self.cluster_version);
         let twin = |key: &[u8]| if is_legacy { legacy::descending(prefix, key) } else { None };
         let keeps_old = self.planted == InjectedBug::OldScoresIndexed;
         for key in old.keys().filter(|key| !new.contains_key(*key) && !keeps_old) {

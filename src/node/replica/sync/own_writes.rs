@@ -24,7 +24,7 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::keys::{tagged, upper_bound};
 use crate::node::replica::log::Removers;
 use crate::node::replica::{Overlay, Replica, corrupt, decode, try_scan};
-use crate::ring::record::OUTCOMES_VERSION;
+use crate::ring::capability::Capability;
 use crate::storage::{Space, Storage, StoreError};
 use crate::wire::codec;
 use crate::wire::control::HandoverState;
@@ -137,7 +137,8 @@ impl Replica {
     /// Returns true if a snapshot may replace the local copy of a partition: the replica is bootstrapping, and its log
     /// still describes everything that it holds.
     pub(crate) fn is_replaceable(&self, partition: Partition) -> bool {
-        let entries_max = if self.cluster_version >= OUTCOMES_VERSION { u64::MAX } else { UNPAGED_ENTRIES_MAX };
+        let entries_max =
+            if Capability::PagedSync.is_in(self.cluster_version) { u64::MAX } else { UNPAGED_ENTRIES_MAX };
         !self.is_replaying(partition)
             && self.loaded(partition).is_some_and(|state| {
                 state.novice && !state.unsure && state.log_start.is_empty() && state.log_entries <= entries_max
@@ -166,7 +167,7 @@ impl Replica {
         if self.has_lost_own_writes(overlay, partition, theirs)? || !self.is_replaceable(partition) {
             return Ok(Saving::Impossible);
         }
-        let may_page = self.cluster_version >= OUTCOMES_VERSION;
+        let may_page = Capability::PagedSync.is_in(self.cluster_version);
         let (page_bytes, removers) =
             if may_page { (limits.page, Removers::Follow) } else { (OWN_BYTES_MAX, Removers::Included) };
         for _ in 0..SAVED_AT_ONCE {
