@@ -17,6 +17,11 @@ commit=$(git rev-parse --quiet --verify "$revision^{commit}") || {
 name=released-${commit:0:7}
 binary=$target/$name/tidewater
 
+has_only_prebuilt_rocksdb() {
+	local directory=${ROCKSDB_LIB_DIR:-$(grep -som 1 '\.cargo/rocksdb-[0-9a-f]*' .cargo/config.toml)}
+	[ -n "$directory" ] && [ -d "$directory/prebuilt" ] && [ ! -f "$directory/librocksdb.a" ]
+}
+
 mkdir -p "$target/$name"
 exec 9>"$target/$name/lock"
 flock 9
@@ -42,8 +47,15 @@ if [ ! -x "$binary" ]; then
 	for setting in opt-level=0 debug=false debug-assertions=false incremental=false; do
 		settings+=(--config "profile.dev.package.tidewater.$setting")
 	done
-	cargo build --manifest-path "$source/Cargo.toml" --target-dir "$target" --locked --bin "tidewater-$name" \
-		"${settings[@]}" >&2 9>&-
+	# A release's build script does not look for the prebuilt RocksDB. The program links the copy in the target directory,
+	# because the cached binary outlives this checkout.
+	link=()
+	if has_only_prebuilt_rocksdb; then
+		libraries=$(packaging/rocksdb/prebuilt.sh "$target/rocksdb" 9>&-)
+		link=(-L "native=$libraries" -C "link-arg=-Wl,-rpath,$libraries")
+	fi
+	cargo rustc --manifest-path "$source/Cargo.toml" --target-dir "$target" --locked --bin "tidewater-$name" \
+		"${settings[@]}" -- "${link[@]}" >&2 9>&-
 	mv "$target/debug/tidewater-$name" "$binary"
 	rm -rf "$workspace" "$target/debug/tidewater-$name.d"
 fi
