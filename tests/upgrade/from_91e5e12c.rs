@@ -17,14 +17,7 @@ async fn a_cluster_with_level_policies_and_circles_is_upgraded_and_rolled_back_u
     println!("starting four old nodes, and setting policies and circles");
     let mut cluster = Cluster::start_old("TIDEWATER_91E5E12C", NODES.len()).await;
     cluster.until_at(RELEASED).await;
-    for line in [
-        &format!("policy add --prefix {PREFIX} --serial"),
-        "policy add --prefix levels: --read two --write two --durable one",
-        "policy add --prefix cache: --read one --write all --fallback one",
-        "layout fallbacks circle --yes --wait",
-    ] {
-        cluster.expect(Old, line, 0).await;
-    }
+    set_policies_and_circles(&cluster).await;
     let load = start_load(&cluster, true).await;
     let (serial, units) = (SerialLoad::start(&cluster), UnitLoad::start(&cluster));
     let check = async |cluster: &Cluster, node| {
@@ -68,8 +61,20 @@ async fn a_cluster_with_level_policies_and_circles_is_upgraded_and_rolled_back_u
     }
 }
 
+/// Sets the policies and circles that the loads and [`check_record`] expect, with the old release.
+pub async fn set_policies_and_circles(cluster: &Cluster) {
+    for line in [
+        &format!("policy add --prefix {PREFIX} --serial"),
+        "policy add --prefix levels: --read two --write two --durable one",
+        "policy add --prefix cache: --read one --write all --fallback one",
+        "layout fallbacks circle --yes --wait",
+    ] {
+        cluster.expect(Old, line, 0).await;
+    }
+}
+
 /// Checks that a node has circles, and takes the levels of a write and a read from their policy.
-async fn check_record(cluster: &Cluster, node: u16) {
+pub async fn check_record(cluster: &Cluster, node: u16) {
     assert_eq!(cluster.total(&[node], "cluster_circles").await, 1, "the circles of n{node}");
     let mut resp = cluster.resp(node).await;
     resp.expect(&[("TW.CONSISTENCY TIMEOUT 10000", "OK")]).await;
@@ -80,9 +85,9 @@ async fn check_record(cluster: &Cluster, node: u16) {
     }
 }
 
-/// Checks that transactions and scripts succeed at their first attempt, although a new owner declines the groups, deferred
+/// Checks that transactions and scripts succeed at their first attempt, even if a new owner declines the groups, deferred
 /// writes and script offers of an old node. The tags are many, so that each node meets first owners of both releases.
-async fn units_need_no_retry(cluster: &Cluster) {
+pub async fn units_need_no_retry(cluster: &Cluster) {
     const SCRIPT: &str = "return{redis.call('APPEND',KEYS[1],'s'),redis.call('GET',KEYS[1])}";
     for node in NODES {
         let mut resp = cluster.resp(node).await;
