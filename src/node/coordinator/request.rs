@@ -173,6 +173,8 @@ pub struct Provisional {
     pub await_all_owners: bool,
     /// For an increment, the provenance that its tally had before. A relocation restores it.
     pub tally_before: Option<Provenance>,
+    /// True if the write was last relocated to the generation of an entry that it has itself replaced.
+    pub has_replaced_anchor: bool,
 }
 
 /// The removal of the increments that a new value replaces.

@@ -11,8 +11,9 @@ use crate::data::op::Reply;
 use crate::data::operation::Operation;
 use crate::data::path::{Component, Path};
 use crate::data::provenance::Provenance;
-use crate::data::row::{Deadline, Put, Row, Tally};
+use crate::data::row::{Deadline, Generation, Put, Row, Tally};
 use crate::node::replica::DotAllocator;
+use crate::node::replica::misplaced::without_write;
 use crate::node::types::facts::Facts;
 use crate::node::types::generation::TargetGeneration;
 use crate::node::types::mutations::Mutations;
@@ -56,7 +57,7 @@ pub fn decide(
     let latest = strays.news.max(here.expiry(generation).map(|held| held.stamp));
     let closed = unknown && latest.is_some_and(|stamp| stamp.closes());
     let is_open = |other| if other == generation { !closed } else { !here.is_closed(other) };
-    let stands_beside = Object::new(delta.left_out(here.rows.clone()));
+    let stands_beside = without_write(delta, here.rows.clone());
     let effects = || delta.mutations.iter().flat_map(|one| one.effects.iter().map(move |effect| (one.dot, effect)));
     let replaced = || effects().flat_map(|(_, effect)| effect.removed().iter().copied());
     let is_gone = |entry: &Entry| {
@@ -137,6 +138,20 @@ pub fn decide(
     (missed || closed).then(|| Move { joins: if alone { TargetGeneration::New } else { joins() }, ended, ends })
 }
 
+/// Returns true if the owner has found the generation `joins` live through an entry that `delta` replaces.
+pub(super) fn replaces_anchor(strays: &PlacementReport, delta: &Delta, joins: TargetGeneration) -> bool {
+    let mut anchors = strays.beside.iter().filter(|entry| TargetGeneration::Life(entry.life) == joins);
+    anchors.any(|entry| delta.mutations.iter().flat_map(|one| &one.effects).any(|it| it.removed().contains(&entry.dot)))
+}
+
+/// Returns true if `delta` is an increment that has left this generation by a reset of its total.
+pub(super) fn has_reset_itself(delta: &Delta, generation: Generation) -> bool {
+    let resets = |it: &Effect| matches!(it.put, Some(Put::Floor { .. })) && it.path.generation() == Some(generation);
+    delta.counts()
+        && delta.generation() != Some(generation)
+        && delta.mutations.iter().flat_map(|one| &one.effects).any(resets)
+}
+
 /// Returns true if this node has added later increments to the per-node counter total that contains `delta`. `here`
 /// holds the key's local rows. If `delta` were rewritten under another expiry of the key, that total would no longer
 /// show whether it contains the increment.
@@ -195,7 +210,7 @@ pub fn rewrite(
         return None;
     }
     let live: BTreeSet<Path> = existing.iter().map(|(_, effect)| effect.path.clone()).collect_tree();
-    let mut others = delta.left_out(rows.clone()).collect::<Vec<_>>();
+    let mut others = Vec::from_iter(without_write(delta, rows.clone()).rows);
     if operation.needs().replaces() {
         // The first round has already removed the old value.
         others.retain(|(path, _)| path.component == Component::Deadline);

@@ -212,7 +212,7 @@ impl Coordinator {
         let overwritten = matches!(&result, Ok(Kept { newer: Some(_), .. })) && running.client_may_have_moved_on(cx);
         if !overwritten
             && let Ok(Kept { strays: Some(strays), .. }) | Err(Refusal::Ended(strays)) = &result
-            && let Some((there, anchor)) = self.check_placement(cx, &running, &replicating, strays)?
+            && let Some((there, anchor)) = self.check_placement(cx, &mut running, &replicating, strays)?
         {
             let above = match &result {
                 Ok(Kept { newer: Some(stamp), .. }) => stamp.hlc,
@@ -435,7 +435,7 @@ impl Coordinator {
     fn check_placement(
         &self,
         cx: &mut RequestContext,
-        running: &InFlightRequest,
+        running: &mut InFlightRequest,
         replicating: &Replicating,
         strays: &PlacementReport,
     ) -> Result<Option<(Move, Option<Entry>)>, StoreError> {
@@ -453,6 +453,11 @@ impl Coordinator {
         for Entry { path, .. } in &strays.beside {
             here.rows.extend(cx.replica.row(cx.overlay, &row_key(&prefix, path))?.map(|row| (path.clone(), row)));
         }
+        // The reset by which an increment leaves a generation also removes its retry there, which would cancel it on its return.
+        let may_have_retry = running.client_may_have_moved_on(cx);
+        let is_barred = |generation| may_have_retry && relocate::has_reset_itself(delta, generation);
+        let strays = &mut strays.clone();
+        strays.beside.retain(|entry| !is_barred(entry.life));
         let wall_ms = cx.now.wall_ms;
         let state = cx.replica.state(cx.overlay, running.partition)?;
         let knows = |dot| state.seen.contains(dot) || state.dead.contains(&dot);
@@ -460,9 +465,15 @@ impl Coordinator {
         let Some(mut there) = relocate::decide(strays, delta, &here, knows, is_provisional, wall_ms) else {
             return Ok(None);
         };
+        // The owners find a generation empty once this write has replaced its last entry, but the key was never empty.
+        let is_over = there.ended || strays.gone || strays.news.is_some_and(|stamp| stamp.closes());
+        if running.provisional.has_replaced_anchor && there.joins == TargetGeneration::New && !is_over {
+            return Ok(None);
+        }
+        running.provisional.has_replaced_anchor = relocate::replaces_anchor(strays, delta, there.joins);
         let TargetGeneration::Life(generation) = there.joins else { return Ok(Some((there, None))) };
         // The reporting owner may have missed the target's expiry.
-        if !here.is_alive(generation, None, wall_ms) {
+        if !here.is_alive(generation, None, wall_ms) || is_barred(generation) {
             there.joins = TargetGeneration::New;
             return Ok(Some((there, None)));
         }
