@@ -37,6 +37,7 @@
 pub mod anti_entropy;
 pub(crate) mod availability;
 pub(crate) mod backup;
+pub mod bare_lane;
 pub mod clock_sync;
 pub mod conditions;
 mod context;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::capability::Capability;
 use super::layout::{Layout, Member};
+use super::record::{LATEST_VERSION, Record};
 use super::slot;
 use super::table::Table;
 use super::transition::Epoch;
@@ -45,6 +46,12 @@ impl View {
     pub fn new(layout: Arc<Layout>) -> Self {
         let up = vec![false; layout.members.len()];
         Self::with_liveness(layout, up)
+    }
+
+    /// Like [`View::new`], which gives the first cluster version, but at the latest one. For tests and benchmarks.
+    #[doc(hidden)]
+    pub fn at_latest_version(layout: Arc<Layout>) -> Self {
+        Self::of_record(&Record { version: LATEST_VERSION, epoch: 1, ..Record::first(Arc::unwrap_or_clone(layout)) })
     }
 
     /// Creates a view in which `up[i]` is the liveness of `layout.members[i]`. Members beyond the end of `up` are down.

@@ -15,17 +15,16 @@ use tidewater::data::decimal::Decimal;
 use tidewater::data::id::{Dot, Incarnation, NodeId, OpId, Partition, StoreId, hash64, mix64};
 use tidewater::data::op::{Condition, Key, Op, Request, SetExpiry};
 use tidewater::data::row::{Generation, Register, Row, merge};
-use tidewater::node::io::{Input, Outbox, ShardOptions};
+use tidewater::node::bare_lane::{BareLane, Frame, Output};
+use tidewater::node::io::ShardOptions;
 use tidewater::node::membership::{Membership, SwimOptions};
 use tidewater::node::replica::Turn;
-use tidewater::node::shard::{Shard, run_turn};
+use tidewater::node::shard::Shard;
 use tidewater::ring::layout::{Layout, Member};
 use tidewater::ring::slot;
 use tidewater::ring::table::Table;
 use tidewater::ring::view::View;
 use tidewater::storage::{MemoryStore, Storage};
-use tidewater::wire::codec;
-use tidewater::wire::message::PeerMessage;
 
 use crate::cluster::Outcome;
 use crate::{Arguments, Figure, Machine};
@@ -150,7 +149,7 @@ fn layout(nodes: usize) -> Layout {
 
 fn placement(arguments: &Arguments, figures: &mut Vec<Figure>) {
     let key = b"user:0000012345".to_vec();
-    let view = View::new(Arc::new(layout(9)));
+    let view = View::at_latest_version(Arc::new(layout(9)));
     measure(arguments, figures, "placement: the partition of a key of 15 bytes", || {
         slot::partition(black_box(&key), 1024)
     });
@@ -216,16 +215,16 @@ fn set(number: usize) -> Request {
 
 const WALL_MS: u64 = 1_700_000_000_000;
 
-/// Three single-lane nodes, each with its own store, whose messages are passed by hand.
+/// Three single-lane nodes at the latest cluster version, each with its own store, whose messages are passed by hand.
 struct Trio<S> {
-    nodes: Vec<(NodeId, Shard, S)>,
+    nodes: Vec<(NodeId, BareLane<S>)>,
     now: Now,
     number: usize,
 }
 
 impl<S: Storage> Trio<S> {
     fn new(store: impl Fn() -> S) -> Self {
-        let view = Arc::new(View::new(Arc::new(layout(3))).all_up());
+        let view = Arc::new(View::at_latest_version(Arc::new(layout(3))).all_up());
         let now = Now { mono_us: 1_000_000, wall_ms: WALL_MS };
         let mut nodes = Vec::new();
         for (number, member) in view.layout.members.iter().enumerate() {
@@ -235,12 +234,12 @@ impl<S: Storage> Trio<S> {
             let incarnation = Incarnation(mix64(number as u64 + 1));
             let shard = Shard::start(options, view.clone(), incarnation, now, &mut turn).expect("a sound store");
             drop(turn);
-            nodes.push((member.id, shard, store));
+            nodes.push((member.id, BareLane::new(shard, store)));
         }
-        // Warm up: exclude the first anti-entropy round and each key's first write from the measurements.
+        // Warm up: exclude the bootstrap and each key's first write from the measurements.
         let mut trio = Self { nodes, now, number: 0 };
-        for at in 0..3 {
-            trio.turn(at, Vec::new());
+        for _ in 0..3 {
+            trio.pass_second();
         }
         while trio.number < KEYS {
             trio.write_through(0);
@@ -251,41 +250,79 @@ impl<S: Storage> Trio<S> {
     /// Coordinates one batch of `SET`s at the node `first`, and replicates it to the others.
     fn write_through(&mut self, first: usize) {
         let requests = self.requests();
-        let outbox = self.turn(first, requests);
-        for other in (0..3).filter(|other| *other != first) {
-            let acks = self.turn(other, self.inputs_for(&outbox, first, other));
-            self.turn(first, self.inputs_for(&acks, other, first));
-        }
+        let frames = self.turn(first, requests, Vec::new()).frames;
+        self.settle(frames);
     }
 
-    fn turn(&mut self, at: usize, inputs: Vec<Input>) -> Outbox {
-        let (_, shard, store) = &mut self.nodes[at];
-        run_turn(shard, self.now, store, inputs).expect("a sound store")
+    /// Runs one second's timers and the exchanges that they start. Returns the bytes sent.
+    fn pass_second(&mut self) -> usize {
+        // Keep the wall clock fixed, so that later operation IDs do not expire.
+        self.now.mono_us += 1_000_000;
+        let frames = (0..3).flat_map(|at| self.turn(at, Vec::new(), Vec::new()).frames).collect();
+        self.settle(frames)
+    }
+
+    /// Encodes, decodes and delivers frames until none remain. Returns the bytes sent.
+    fn settle(&mut self, mut frames: Vec<Frame>) -> usize {
+        let mut bytes = 0;
+        while let Some(first) = frames.first() {
+            let at = self.nodes.iter().position(|(id, _)| *id == first.to).expect("a member");
+            let mut arrived = self.take_for(at, &mut frames);
+            for frame in &mut arrived {
+                let encoded = frame.encode();
+                bytes += encoded.len();
+                *frame = frame.decode(&encoded).expect("just encoded");
+            }
+            frames.extend(self.turn(at, Vec::new(), arrived).frames);
+        }
+        bytes
+    }
+
+    fn turn(&mut self, at: usize, requests: Vec<Request>, frames: Vec<Frame>) -> Output {
+        self.nodes[at].1.run_batch(self.now, requests, frames).expect("a sound store")
     }
 
     /// Returns one batch of new `SET` requests.
-    fn requests(&mut self) -> Vec<Input> {
-        let first = self.number;
+    fn requests(&mut self) -> Vec<Request> {
         self.number += TURN;
-        (first..self.number)
-            .map(|number| Input::Request { ticket: number as u64, request: set(number), sole: true })
-            .collect()
+        (self.number - TURN..self.number).map(set).collect()
     }
 
     /// Returns one batch of `GET` requests for existing keys.
-    fn reads(&mut self) -> Vec<Input> {
+    fn reads(&self) -> Vec<Request> {
         let first = mix64(self.number as u64) as usize % KEYS;
-        let question =
-            |number| Input::Request { ticket: number as u64, request: Request::new(key(number), Op::Get), sole: true };
-        (first..first + TURN).map(question).collect()
+        (first..first + TURN).map(|number| Request::new(key(number), Op::Get)).collect()
     }
 
-    /// Converts the messages that node `from` sent to node `to` into inputs for `to`.
-    fn inputs_for(&self, outbox: &Outbox, from: usize, to: usize) -> Vec<Input> {
-        let (from, to) = (self.nodes[from].0, self.nodes[to].0);
-        let mine = outbox.sends.iter().filter(|(node, _, _)| *node == to);
-        mine.map(|(_, _, message)| Input::Message { from, message: message.clone() }).collect()
+    /// Removes and returns the frames for the node `to`.
+    fn take_for(&self, to: usize, frames: &mut Vec<Frame>) -> Vec<Frame> {
+        frames.extract_if(.., |frame| frame.to == self.nodes[to].0).collect()
     }
+}
+
+/// Runs one batch of `SET`s and one of `GET`s. Returns the nanoseconds per request of each part that [`turns`] names.
+fn time_turns<S: Storage>(trio: &mut Trio<S>) -> [f64; 6] {
+    let mut took_ns = [0.0; 6];
+    // Both other owners take each write, but only one of them confirms each read.
+    for (first, requests, peers) in [(0, trio.requests(), 2), (3, trio.reads(), 1)] {
+        let mut clocked = |trio: &mut Trio<S>, part: usize, at: usize, requests, frames| {
+            let (count, begun) = (if part == 0 { TURN } else { peers * TURN }, Instant::now());
+            let output = trio.turn(at, requests, frames);
+            took_ns[first + part] += begun.elapsed().as_nanos() as f64 / count as f64;
+            output
+        };
+        let (mut sent, mut answered) = (clocked(trio, 0, 0, requests, Vec::new()).frames, 0);
+        for other in [1, 2] {
+            let frames = trio.take_for(other, &mut sent);
+            if !frames.is_empty() {
+                let mut output = clocked(trio, 1, other, Vec::new(), frames);
+                let replies = trio.take_for(0, &mut output.frames);
+                answered += clocked(trio, 2, 0, Vec::new(), replies).answered;
+            }
+        }
+        assert_eq!(answered, TURN, "every request succeeds in one round trip");
+    }
+    took_ns
 }
 
 /// Times single batches on each node, on stores that grow from round to round.
@@ -305,35 +342,9 @@ fn turns<S: Storage>(arguments: &Arguments, figures: &mut Vec<Figure>, engine: &
     let mut trio = Trio::new(store);
     let mut taken: [Vec<f64>; 6] = Default::default();
     for _ in 0..arguments.rounds * 5 {
-        let mut clocked = |trio: &mut Trio<S>, part: usize, at: usize, inputs: Vec<Input>| {
-            let (count, begun) = (inputs.len(), Instant::now());
-            let outbox = trio.turn(at, inputs);
-            taken[part].push(begun.elapsed().as_nanos() as f64 / count as f64);
-            outbox
-        };
-        let requests = trio.requests();
-        let outbox = clocked(&mut trio, 0, 0, requests);
-        for other in [1, 2] {
-            let inputs_for = trio.inputs_for(&outbox, 0, other);
-            let acks = clocked(&mut trio, 1, other, inputs_for);
-            let inputs_for = trio.inputs_for(&acks, other, 0);
-            let answers = clocked(&mut trio, 2, 0, inputs_for);
-            assert_eq!(answers.replies.len(), if other == 1 { TURN } else { 0 }, "quorum is the first of the others");
+        for (part, took_ns) in taken.iter_mut().zip(time_turns(&mut trio)) {
+            part.push(took_ns);
         }
-        let reads = trio.reads();
-        let asked = clocked(&mut trio, 3, 0, reads);
-        let mut answered = 0;
-        for other in [1, 2] {
-            let inputs_for = trio.inputs_for(&asked, 0, other);
-            // The partition decides which of the other owners is read.
-            if inputs_for.is_empty() {
-                continue;
-            }
-            let held = clocked(&mut trio, 4, other, inputs_for);
-            let inputs_for = trio.inputs_for(&held, other, 0);
-            answered += clocked(&mut trio, 5, 0, inputs_for).replies.len();
-        }
-        assert_eq!(answered, TURN, "every read gets a reply");
     }
     for (name, rounds) in names.iter().zip(taken) {
         if arguments.wants(name) {
@@ -352,34 +363,8 @@ fn exchange(arguments: &Arguments, figures: &mut Vec<Figure>) {
     let (mut rounds, mut bytes) = (Vec::new(), 0);
     for _ in 0..arguments.rounds.div_ceil(4) {
         (0..4_096 / TURN).for_each(|batch| trio.write_through(batch % 3));
-        trio.now.mono_us += 1_000_000;
-        // Keep the wall clock fixed, so that later operation IDs do not expire.
         let begun = Instant::now();
-        let mut inputs_for: [Vec<Input>; 3] = Default::default();
-        bytes = 0;
-        loop {
-            let mut next: [Vec<Input>; 3] = Default::default();
-            for (from, inputs) in inputs_for.into_iter().enumerate() {
-                let outbox = trio.turn(from, inputs);
-                for (to, next) in next.iter_mut().enumerate() {
-                    let of = trio.nodes[to].0;
-                    let sends = outbox.sends.iter().filter(|(node, _, _)| *node == of);
-                    let frame: Vec<&PeerMessage> = sends.map(|(_, _, message)| message).collect();
-                    if frame.is_empty() {
-                        continue;
-                    }
-                    let frame = codec::encode(&frame);
-                    bytes += frame.len();
-                    let frame: Vec<PeerMessage> = codec::decode(&frame, usize::MAX).expect("just encoded");
-                    let from = trio.nodes[from].0;
-                    next.extend(frame.into_iter().map(|message| Input::Message { from, message }));
-                }
-            }
-            inputs_for = next;
-            if inputs_for.iter().all(Vec::is_empty) {
-                break;
-            }
-        }
+        bytes = trio.pass_second();
         rounds.push(begun.elapsed().as_nanos() as f64 / 3.0);
     }
     figures.push(Figure::of(name, "ns", rounds).noting(format!("{} bytes sent", bytes / 3)));
@@ -388,12 +373,9 @@ fn exchange(arguments: &Arguments, figures: &mut Vec<Figure>) {
 fn coding(arguments: &Arguments, figures: &mut Vec<Figure>) {
     let mut trio = Trio::new(MemoryStore::new);
     let requests = trio.requests();
-    let outbox = trio.turn(0, requests);
-    let (to, _, _) = outbox.sends.first().expect("the write is replicated");
-    let frame: Vec<PeerMessage> =
-        outbox.sends.iter().filter(|(node, _, _)| node == to).map(|(_, _, message)| message.clone()).collect();
-    assert_eq!(frame.len(), TURN, "one message for each request");
-    let bytes = codec::encode(&frame);
+    let frames = trio.turn(0, requests, Vec::new()).frames;
+    let [frame, _] = &frames[..] else { panic!("each other owner gets all writes in one frame") };
+    let bytes = frame.encode();
     let mut each = |name: &str, work: &mut dyn FnMut() -> usize| {
         if arguments.wants(name) {
             let mut figure = crate::time(name, arguments.rounds, work);
@@ -402,8 +384,10 @@ fn coding(arguments: &Arguments, figures: &mut Vec<Figure>) {
             figures.push(figure.noting(format!("{} bytes a message", bytes.len() / TURN)));
         }
     };
-    each("codec: encode a SET for a replica, in frames of 32", &mut || codec::encode(black_box(&frame)).len());
+    // The coordinator has encoded each delta already, so this covers only the frame around them.
+    each("codec: encode a SET for a replica, in frames of 32", &mut || black_box(frame).encode().len());
     each("codec: decode a SET for a replica, in frames of 32", &mut || {
-        codec::decode::<Vec<PeerMessage>>(black_box(&bytes), usize::MAX).expect("just encoded").len()
+        black_box(frame.decode(black_box(&bytes)).expect("just encoded"));
+        TURN
     });
 }
