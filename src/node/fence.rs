@@ -437,7 +437,8 @@ mod tests {
         let numbers = 0..up.len() as u64;
         let member = |number| Member::named(&format!("n{number}"), &zone(number), ["sim:1"; 3].map(String::from));
         let members = numbers.clone().map(member).collect();
-        let view = View::new(Arc::new(Layout { version: 1, parent: 0, replicas, partitions: 32, members }));
+        let view =
+            View::at_latest_version(Arc::new(Layout { version: 1, parent: 0, replicas, partitions: 32, members }));
         numbers.fold(view, |view, number| view.with_store(node(number), StoreId(number + 10))).with_flags(up)
     }
 

@@ -14,8 +14,8 @@ use tidewater::sim::load::{self, SiblingsRead};
 use tidewater::sim::random::Random;
 use tidewater::storage::{MemoryStore, Space, Storage};
 
-use super::cluster::{self, Cluster, START, layout, placement};
 use super::model::Model;
+use super::node::{self, START, layout};
 
 const NEVER_US: u64 = u64::MAX >> 1;
 
@@ -31,12 +31,12 @@ struct Node {
 
 impl Node {
     fn new(collect_rest_us: u64, seed: u64) -> Self {
-        let view = View::new(layout(&["n1"], 1)).all_up();
+        let view = View::at_latest_version(layout(&["n1"], 1)).all_up();
         let (id, now) = (view.layout.members[0].id, START);
         let options =
             ShardOptions { settle_us: 100_000, collect_rest_us, op_id_window_ms: 2_000, ..ShardOptions::new(id) };
         let op_id_window_ms = options.op_id_window_ms;
-        let cluster::Node { shard, store } = cluster::Node::start(options, view, 1, now);
+        let node::Node { shard, store } = node::Node::start(options, view, 1, now);
         let (random, read) = (Random::new(seed), SiblingsRead::new());
         Self { shard, store, random, read, now, op_id_window_ms }
     }
@@ -53,7 +53,12 @@ impl Node {
     }
 
     /// Runs one random operation. Returns its key, the operation and the reply.
-    fn step(&mut self, kinds: &[u8], number: u64) -> (Key, Op, Result<Reply, RequestError>) {
+    fn step(
+        &mut self,
+        kinds: &[u8],
+        number: u64,
+        models: &BTreeMap<Key, Model>,
+    ) -> (Key, Op, Result<Reply, RequestError>) {
         let rest_us = match self.random.below(8) {
             0 => self.random.between(0, 12_000_000),
             1 | 2 => self.random.between(0, 2_000_000),
@@ -61,6 +66,9 @@ impl Node {
         };
         self.advance(rest_us);
         let (key, mut op, _) = load::draw(&mut self.random, kinds, 1, number as usize, self.now.wall_ms, &self.read);
+        if let Some(model) = models.get(&key) {
+            op = model.with_one_expiry(op, self.now.wall_ms);
+        }
         // Uncollected garbage can change where a page ends, so use a single page.
         if let Op::SetPageRemove { limit, .. } | Op::HashPageRemove { limit, .. } = &mut op {
             *limit = u32::MAX;
@@ -115,21 +123,6 @@ fn many_keys_that_expire_together_are_collected_quickly() {
     assert_eq!(rows, 0);
 }
 
-/// Only the first owner removes the contents of TTL generation 0. If it is fenced, the next owner must take over.
-#[test]
-fn expired_rows_are_collected_while_the_first_owner_is_fenced() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let (owners, _) = placement(&layout);
-    let mut cluster = Cluster::new(&layout);
-    cluster.run(owners[1], Op::SetAdd { members: vec![Bytes::from_static(b"m")] });
-    let ends = Op::SetDeadline { at_ms: Some(cluster.now.wall_ms + 1_000), condition: DeadlineCondition::Always };
-    assert_eq!(cluster.run(owners[1], ends).result, Ok(Reply::Bool(true)));
-    cluster.advance(2);
-    cluster.fence(owners[0]);
-    cluster.advance(300);
-    assert_eq!([cluster.rows(owners[1]), cluster.rows(owners[2])], [0, 0]);
-}
-
 proptest! {
     #![proptest_config(ProptestConfig { cases: 2000, ..ProptestConfig::default() })]
 
@@ -141,7 +134,7 @@ proptest! {
         let mut models: BTreeMap<Key, Model> = BTreeMap::new();
         let mut history = Vec::new();
         for number in 0..steps {
-            let ((key, op, dropped), (_, _, kept)) = (drops.step(kinds, number), keeps.step(kinds, number));
+            let ((key, op, dropped), (_, _, kept)) = (drops.step(kinds, number, &models), keeps.step(kinds, number, &models));
             history.push(format!("{} {:?} {op:?} -> {kept:?}", keeps.now.wall_ms, key.bytes));
             prop_assert!(dropped == kept, "{dropped:?} on the collecting node, after\n{}", history.join("\n"));
             let checked = models.entry(key).or_default().check(&op, keeps.now.wall_ms, &kept);

@@ -1,29 +1,15 @@
-//! Property and scenario tests that run real shards in memory, without a network or a real clock.
+//! Property and scenario tests that need no cluster, and tests of the released `Outbox`.
 //!
-//! `cluster` is the harness, `ops` builds common operations, and `model` is a reference model of one key. Every other
-//! file tests one topic.
+//! `node` runs one shard in memory, and `model` is a reference model of one key. Every other file tests one topic. The
+//! properties of whole clusters are in `src/node/tests/properties`.
 
-mod bounded_probe;
-mod catch_up;
-mod clocks;
-mod cluster;
+mod backlogs;
 mod counter_example;
-mod design_examples;
-mod fencing;
 mod gc;
-mod guarantees;
-mod late_reads;
+#[path = "../../src/node/tests/properties/model.rs"]
 mod model;
-mod ops;
-mod paged_delete;
+mod node;
+mod outbox;
 mod placement;
-mod provisional;
-mod read_merge;
-mod reference_crdts;
-mod relocation;
-mod retries;
-mod scans;
-mod scrub;
-mod stale_coordinator;
-mod type_check;
-mod zones;
+
+use tidewater::data;

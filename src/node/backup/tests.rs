@@ -17,7 +17,7 @@ use crate::storage::{MemoryStore, Space, Storage};
 use crate::wire::message::Fence;
 
 fn view() -> View {
-    View::new(Arc::new(Layout { partitions: 1, ..layout(3, &["a", "b", "c"]) }))
+    View::at_latest_version(Arc::new(Layout { partitions: 1, ..layout(3, &["a", "b", "c"]) }))
 }
 
 fn checkpoints(names: &[&str]) -> BTreeMap<NodeId, Inventory> {

@@ -335,3 +335,11 @@ fn undecodable(what: &str, error: &codec::DecodeError) -> StoreError {
 pub(super) fn corrupt(what: &'static str) -> StoreError {
     StoreError::Corrupt { doing: "reading the store", message: format!("{what} is malformed") }
 }
+
+#[cfg(test)]
+impl Replica {
+    /// Like [`Replica::new`], at the latest cluster version.
+    pub(super) fn latest(incarnation: Incarnation, partitions: u16, objects: Objects) -> Self {
+        Self { cluster_version: crate::ring::record::LATEST_VERSION, ..Self::new(incarnation, partitions, objects) }
+    }
+}

@@ -199,7 +199,7 @@ mod tests {
     fn store_after<T>(incarnation: Incarnation, batch: impl FnOnce(&mut Replica, &mut Overlay) -> T) -> MemoryStore {
         let store = MemoryStore::new();
         store.commit(&record_run(incarnation, 7), false).unwrap();
-        let mut replica = Replica::new(incarnation, 1, Objects::new(0, 0));
+        let mut replica = Replica::latest(incarnation, 1, Objects::new(0, 0));
         let mut overlay = Overlay::new(&store as &dyn Storage);
         batch(&mut replica, &mut overlay);
         replica.finish(&mut overlay);

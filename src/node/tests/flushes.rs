@@ -10,10 +10,10 @@ use crate::data::id::{Incarnation, Namespace, NodeId, Partition};
 use crate::data::op::{Condition, DeadlineCondition, Op, Reply, RequestError, ScanPage, ScanRequest, SetExpiry};
 use crate::data::terms::Terms;
 use crate::node::effects::{Effects, Outgoing};
-use crate::node::event::{Event, News, Received};
+use crate::node::event::{Event, News};
 use crate::node::flush::barrier::Databases;
 use crate::node::flush::{FlushMode, FlushOrder};
-use crate::node::io::ShardOptions;
+use crate::node::io::{ShardOptions, Traffic};
 use crate::node::replica::Overlay;
 use crate::node::shard::Shard;
 use crate::ring::record::{Change, LATEST_VERSION, Phase, Record};
@@ -410,8 +410,8 @@ fn a_round_asks_each_node_once_for_all_partitions() {
             majority: true,
         };
         let round = Event::ScanRound((0..PARTITIONS).map(|number| (u64::from(number), scan(number))).collect());
-        let (from, shard, store) = &mut cluster.nodes[0];
-        let (from, mut out, read) = (*from, Effects::new(shard.epoch()), store.read.get());
+        let (_, shard, store) = &mut cluster.nodes[0];
+        let (mut out, read) = (Effects::new(shard.epoch()), store.read.get());
         shard.handle_event(cluster.now, round, &mut Overlay::new(store as &dyn Storage), &mut out).unwrap();
         assert_eq!(store.read.get(), read, "the batch that starts a round reads no keys");
 
@@ -433,7 +433,7 @@ fn a_round_asks_each_node_once_for_all_partitions() {
             }
             let MessageBatch { epoch, messages, .. } = frame.into_batch();
             for message in messages {
-                cluster.send(0, to, Event::Peer(Received { from, epoch, arrived_us: 0, message }));
+                cluster.send(0, Outgoing { to, epoch, traffic: Traffic::Foreground, message });
             }
         }
         cluster.cut.extend((1..4).map(|to| (0, to)));

@@ -9,6 +9,7 @@ mod confirmations;
 mod copies;
 mod counts;
 mod cuts;
+mod envelope;
 mod failed_pops;
 mod feed;
 mod fences;
@@ -18,6 +19,7 @@ mod forwarding;
 mod freshness;
 mod garbage;
 mod groups;
+mod harness;
 mod health;
 mod indexes;
 mod large_values;
@@ -29,6 +31,7 @@ mod lower_level;
 mod missed_strings;
 mod notifications;
 mod progress;
+mod properties;
 mod rare_bugs;
 mod read_one;
 mod replacements;
@@ -70,6 +73,7 @@ use crate::data::id::{Incarnation, NodeId, OpId};
 use crate::data::op::{Condition, Key, Op, Reply, Request, Response, ScanPage, SetExpiry};
 use crate::data::path::key_prefix;
 use crate::data::terms::{Proof, Terms};
+use crate::ring::layout::Layout;
 use crate::ring::record::tests::layout;
 use crate::ring::record::{LATEST_VERSION, Record};
 use crate::ring::view::View;
@@ -78,6 +82,7 @@ use crate::wire::codec::encoded_len;
 use crate::wire::control::HandoverBody;
 use crate::wire::message::{Body, Refusal};
 use crate::wire::shard_message::Message;
+use envelope::Envelope;
 
 /// A store that counts the entries that are read from it.
 #[derive(Default)]
@@ -173,6 +178,17 @@ struct Cluster {
     isolated: Option<usize>,
     /// The links, as (sender, recipient), that lose all messages although no view shows it.
     cut: BTreeSet<(usize, usize)>,
+    /// The nodes that receive no messages, but still send them.
+    unreachable: Vec<usize>,
+    /// The node that receives no writes, repairs or log pages. All other messages reach it.
+    lagging: Option<usize>,
+    /// Selects further messages that are lost. By default, no owner can fetch the state of another for a handover.
+    loses: fn(&Envelope) -> bool,
+    /// Selects the messages that wait in `in_flight` until the test delivers them.
+    holds: fn(&Envelope) -> bool,
+    in_flight: Vec<Envelope>,
+    /// True if the batches that are due at the same time run in reverse order of creation.
+    newest_first: bool,
     /// The nodes whose disks are nearly full.
     full: BTreeSet<usize>,
     /// True if every node refuses forwarded requests, so that their senders coordinate them.
@@ -202,9 +218,11 @@ struct Cluster {
     /// The keyspace events of all nodes.
     notices: Vec<&'static str>,
     /// The errors of scans, if the test expects any.
-    scan_errors: Option<Vec<String>>,
+    scan_errors: Option<Vec<crate::data::op::RequestError>>,
 }
 
+/// The wall time at which the nodes start.
+const BOOT_MS: u64 = 1_800_000_000_000;
 /// The round trip between the nodes of [`Cluster::distant`].
 const ROUND_TRIP_US: u64 = 60_000;
 
@@ -214,6 +232,15 @@ fn put(value: &str) -> Op {
 
 fn text(value: &str) -> Reply {
     Reply::Value(Some(value.to_string().into()))
+}
+
+/// Returns a view at the latest cluster version. The cases of a property test share its placement table, which is slow to build.
+fn view_of(layout: Layout) -> View {
+    thread_local!(static LAST: Cell<Option<View>> = const { Cell::new(None) });
+    let last = LAST.take().filter(|view| *view.layout == layout);
+    let view = last.unwrap_or_else(|| View::at_latest_version(layout.into()).all_up());
+    LAST.set(Some(view.clone()));
+    view
 }
 
 impl Cluster {
@@ -242,14 +269,27 @@ impl Cluster {
         let mut layout = layout(3, &names.iter().map(String::as_str).collect::<Vec<_>>());
         layout.partitions = partitions;
         layout.members.iter_mut().zip(zones).for_each(|(member, zone)| member.zone = zone.to_string());
-        let view = View::of_record(&Record { version: LATEST_VERSION, epoch: 1, ..Record::first(layout) }).all_up();
+        let mut cluster = Self::booted(layout, ShardOptions::new);
+        cluster.wait(3);
+        cluster
+    }
+
+    /// Starts the members of a layout at the latest cluster version, and runs no batch.
+    fn booted(layout: Layout, options: impl Fn(NodeId) -> ShardOptions) -> Self {
+        let view = view_of(layout);
         let partition = view.partition_of(b"k");
         let mut cluster = Self {
             nodes: Vec::new(),
             view: view.clone(),
-            now: Now { wall_ms: 1_800_000_000_000, mono_us: 10_000_000 },
+            now: Now { wall_ms: BOOT_MS, mono_us: 10_000_000 },
             isolated: None,
             cut: BTreeSet::new(),
+            unreachable: Vec::new(),
+            lagging: None,
+            loses: |sent| matches!(&sent.message, Message::Handover(it) if matches!(it.body, HandoverBody::Ask { .. })),
+            holds: |_| false,
+            in_flight: Vec::new(),
+            newest_first: false,
             full: BTreeSet::new(),
             refuses_forwards: false,
             repairs: true,
@@ -268,12 +308,8 @@ impl Cluster {
             notices: Vec::new(),
             scan_errors: None,
         };
-        cluster.nodes = view
-            .owners(partition)
-            .chain(view.stand_ins(partition))
-            .map(|id| cluster.boot(ShardOptions::new(id)))
-            .collect();
-        cluster.wait(3);
+        cluster.nodes =
+            view.owners(partition).chain(view.stand_ins(partition)).map(|id| cluster.boot(options(id))).collect();
         cluster
     }
 
@@ -296,7 +332,7 @@ impl Cluster {
 
     fn schedule(&mut self, at_us: u64, node: usize, event: Option<Event>) {
         self.events += 1;
-        self.queue.insert((at_us, self.events), (node, event));
+        self.queue.insert((at_us, if self.newest_first { !self.events } else { self.events }), (node, event));
     }
 
     /// Delivers an event, and all messages that follow without a delay.
@@ -318,8 +354,8 @@ impl Cluster {
 
     fn run_batch(&mut self, node: usize, event: Option<Event>) -> Result<(), StoreError> {
         let now = Now { wall_ms: self.wall_ms_at(node), ..self.now };
-        let (from, shard, store) = &mut self.nodes[node];
-        let (from, mut overlay, mut out) = (*from, Overlay::new(store as &dyn Storage), Effects::new(shard.epoch()));
+        let (_, shard, store) = &mut self.nodes[node];
+        let (mut overlay, mut out) = (Overlay::new(store as &dyn Storage), Effects::new(shard.epoch()));
         shard.begin(now);
         shard.has_room = !self.full.contains(&node);
         match event {
@@ -352,33 +388,54 @@ impl Cluster {
         out.own_pages.into_iter().for_each(|page| self.schedule(self.now.mono_us, node, Some(Event::OwnPage(page))));
         for (_, page) in out.pages {
             match (page, &mut self.scan_errors) {
-                (Err(error), Some(errors)) => errors.push(error.to_string()),
+                (Err(error), Some(errors)) => errors.push(error),
                 (page, _) => self.pages.push(page.unwrap()),
             }
         }
-        for Outgoing { to, epoch, traffic, message } in out.sends {
+        for sent in out.sends {
+            let Outgoing { traffic, ref message, .. } = sent;
             if let Some(body @ (Body::ReadReply { .. } | Body::Repair { .. })) = message.body() {
                 self.largest_rows = self.largest_rows.max(encoded_len(body));
             }
-            let is_lost = matches!(&message, Message::Handover(handover) if match handover.body {
+            let is_lost = matches!(message, Message::Handover(handover) if match handover.body {
                 HandoverBody::Compare(_) | HandoverBody::State(_) => !self.compares_ids,
                 HandoverBody::Snapshot(_) => self.worker.is_none(),
-                HandoverBody::Ask { .. } => true,
                 _ => false,
             });
             if (self.repairs || traffic == Traffic::Foreground) && !is_lost {
-                self.send(node, to, Event::Peer(Received { from, epoch, arrived_us: 0, message }));
+                self.send(node, sent);
             }
         }
         Ok(())
     }
 
-    fn send(&mut self, node: usize, to: NodeId, event: Event) {
-        let is_far = self.view.zone_of(self.nodes[node].0) != self.view.zone_of(to);
-        let to = self.nodes.iter().position(|(id, ..)| *id == to).unwrap();
-        if self.are_linked(node, to) && !self.cut.contains(&(node, to)) {
-            self.schedule(self.now.mono_us + if is_far { self.delay_us } else { 0 }, to, Some(event));
+    fn index_of(&self, node: NodeId) -> usize {
+        self.nodes.iter().position(|(id, ..)| *id == node).unwrap()
+    }
+
+    fn send(&mut self, from: usize, Outgoing { to, epoch, traffic, message }: Outgoing) {
+        let to = self.index_of(to);
+        let envelope = Envelope { from, to, epoch, traffic, message };
+        // `Cluster::attempt` can make a node forward a request to itself.
+        if from == to
+            && let Some(Body::ForwardReply { ticket, response }) = envelope.body()
+        {
+            self.answers.insert(*ticket, (Response::clone(response), Proof::default()));
+            return;
         }
+        let is_cut = !self.are_linked(from, to) || self.cut.contains(&(from, to)) || self.unreachable.contains(&to);
+        if is_cut || self.lagging == Some(to) && envelope.updates_replica() || (self.loses)(&envelope) {
+            return;
+        }
+        if (self.holds)(&envelope) {
+            return self.in_flight.push(envelope);
+        }
+        let is_far = self.delay_us > 0 && self.view.zone_of(self.nodes[from].0) != self.view.zone_of(self.nodes[to].0);
+        self.schedule(self.now.mono_us + if is_far { self.delay_us } else { 0 }, to, Some(self.arrival(envelope)));
+    }
+
+    fn arrival(&self, Envelope { from, epoch, message, .. }: Envelope) -> Event {
+        Event::Peer(Received { from: self.nodes[from].0, epoch, arrived_us: 0, message })
     }
 
     /// Lets time pass until a write is on its way to an owner, and returns a copy of that message.
@@ -405,8 +462,13 @@ impl Cluster {
         panic!("no write was sent within a second")
     }
 
-    fn tick(&mut self, ms: u64) {
+    /// Moves the clocks without running any timer.
+    fn skip_ms(&mut self, ms: u64) {
         self.now = Now { wall_ms: self.now.wall_ms + ms, mono_us: self.now.mono_us + ms * 1_000 };
+    }
+
+    fn tick(&mut self, ms: u64) {
+        self.skip_ms(ms);
         (0..self.nodes.len()).for_each(|node| self.deliver(node, None));
     }
 

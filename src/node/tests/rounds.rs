@@ -25,8 +25,8 @@ fn the_reads_of_a_batch_send_one_message_to_each_peer_that_their_level_needs() {
         keys.iter().for_each(|key| drop(cluster.run(1, key, put(key))));
         let consistency = Consistency { read, ..Consistency::default() };
         let requests: Vec<_> = keys.iter().map(|key| cluster.request(key, Op::Get, consistency)).collect();
-        let (from, shard, store) = &mut cluster.nodes[0];
-        let (from, mut overlay, mut out) = (*from, Overlay::new(store as &dyn Storage), Effects::new(shard.epoch()));
+        let (_, shard, store) = &mut cluster.nodes[0];
+        let (mut overlay, mut out) = (Overlay::new(store as &dyn Storage), Effects::new(shard.epoch()));
         shard.begin(cluster.now);
         for (request, ticket) in requests.into_iter().zip(1_000..) {
             let event = Event::Request(ClientRequest { ticket, request, terms: None, sole: true });
@@ -35,10 +35,7 @@ fn the_reads_of_a_batch_send_one_message_to_each_peer_that_their_level_needs() {
         shard.end_batch(&mut overlay, &mut out);
         store.commit(&overlay.into_batch(), false).unwrap();
         assert_eq!((out.sends.len(), out.replies.len()), (peers, 0));
-        for sent in out.sends {
-            let received = Received { from, epoch: sent.epoch, arrived_us: 0, message: sent.message };
-            cluster.send(0, sent.to, Event::Peer(received));
-        }
+        out.sends.into_iter().for_each(|sent| cluster.send(0, sent));
         for (key, ticket) in keys.iter().zip(1_000..) {
             let Response { result, receipt } = cluster.answer(ticket).0;
             assert_eq!((result, receipt.owners(), receipt.is_degraded()), (Ok(text(key)), peers + 1, false));

@@ -11,8 +11,8 @@ use crate::wire::message::Scope;
 fn set_together(cluster: &mut Cluster, keys: &[String]) {
     let all = Consistency { write: Level::All, ..Consistency::default() };
     let requests = Vec::from_iter(keys.iter().map(|key| cluster.request(key, put("new"), all)));
-    let (from, shard, store) = &mut cluster.nodes[0];
-    let (from, mut overlay, mut out) = (*from, Overlay::new(store as &dyn Storage), Effects::new(shard.epoch()));
+    let (_, shard, store) = &mut cluster.nodes[0];
+    let (mut overlay, mut out) = (Overlay::new(store as &dyn Storage), Effects::new(shard.epoch()));
     shard.begin(cluster.now);
     for (request, ticket) in requests.into_iter().zip(1_000..) {
         let event = Event::Request(ClientRequest { ticket, request, terms: None, sole: true });
@@ -20,9 +20,7 @@ fn set_together(cluster: &mut Cluster, keys: &[String]) {
     }
     shard.end_batch(&mut overlay, &mut out);
     store.commit(&overlay.into_batch(), false).unwrap();
-    for Outgoing { to, epoch, message, .. } in out.sends {
-        cluster.send(0, to, Event::Peer(Received { from, epoch, arrived_us: 0, message }));
-    }
+    out.sends.into_iter().for_each(|sent| cluster.send(0, sent));
 }
 
 /// Counts the messages in flight that carry writes or their acknowledgements.

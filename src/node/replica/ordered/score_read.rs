@@ -214,8 +214,16 @@ mod tests {
     #[test]
     fn a_window_costs_its_members_and_includes_the_current_batch() {
         let (store, key) = (Counting::default(), Key::new("board"));
-        let mut replica = Replica::new(Incarnation(1), 4, Objects::new(1 << 20, 7));
+        let mut replica = Replica::latest(Incarnation(1), 4, Objects::new(1 << 20, 7));
         let mut overlay = Overlay::new(&store as &dyn Storage);
+        let (partition, path) = (replica.partition_of(&key), Path::deadline(Generation(1)));
+        let (prefix, incarnation) = (key_prefix(partition, &key), Incarnation(2));
+        let put = Put::Deadline { stamp: Stamp { hlc: Hlc(1), incarnation }, at_ms: Some(1) };
+        let expiry = Row::born(put, Dot { incarnation, counter: 1 }, &[]);
+        replica.state(&overlay, partition).unwrap().ends = true;
+        replica.record_component(partition, &prefix, Component::Deadline);
+        overlay.put(Space::Rows, row_key(&prefix, &path), codec::encode(&expiry));
+        let rules = Object::new([(path, expiry)]);
         // The upper half belongs to a generation that has expired. Each score has a thousand members.
         for number in 0..10_000 {
             write(&mut replica, &mut overlay, &key, number, f64::from(number / 1_000), u64::from(number / 5_000));
@@ -231,7 +239,7 @@ mod tests {
             (Range::Name(name("m02500"), Bound::Unbounded), false, ["m04999", "m02501"]),
             (Range::Name(Bound::Unbounded, name("m00500")), true, ["m00498", "m00499"]),
         ] {
-            let expired = vec![Generation(1)];
+            let expired = crate::wire::carriers::expired::encode(&rules, 1, |_| true);
             let window = Window { range, reverse, after: None, before: None, expired, limit: 2, counts_only: false };
             store.read.set(0);
             let rows = Object::new(replica.read(&overlay, &key, &window.scope()).unwrap());

@@ -5,33 +5,30 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use tidewater::data::consistency::Level;
-use tidewater::data::decimal::Decimal;
-use tidewater::data::id::NodeId;
-use tidewater::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, RequestError, SetExpiry};
-use tidewater::node::io::Input;
-use tidewater::wire::message::{Body, PeerMessage, Reading, Refusal, Rows};
 
-use super::cluster::{Cluster, START, ids, layout, placement, three_nodes};
+use super::{Cluster, Envelope, numbered};
+use crate::data::consistency::Level;
+use crate::data::decimal::Decimal;
+use crate::data::op::{Condition, DeadlineCondition, Op, Reply, RequestError, SetExpiry};
+use crate::node::tests::harness::IN_SYNC_MS;
+use crate::wire::message::Refusal;
 
 #[test]
 fn a_stale_hint_does_not_resurrect_a_member() {
-    let layout = layout(&["n1", "n2", "n3"], 2);
-    let (owners, _) = placement(&layout);
-    let (here, other) = (owners[0], owners[1]);
-    let mut cluster = Cluster::new(&layout);
+    let (here, other) = (0, 1);
+    let mut cluster = Cluster::with_layout(numbered(3, 2, 1));
 
     // The fallback node stores the addition as a hint for the down owner.
     cluster.set_liveness(here, other, false);
-    let added = cluster.run_now(here, Op::SetAdd { members: vec![Bytes::from_static(b"x")] });
+    let added = cluster.ask_now(here, Op::SetAdd { members: vec![Bytes::from_static(b"x")] });
     assert!(added.result.is_ok() && added.receipt.acks.len() == 2, "{added:?}");
     // The owner returns and applies the removal. The fallback node has not delivered its hint.
     cluster.set_liveness(here, other, true);
-    let removed = cluster.run_now(here, Op::SetRemove { members: vec![Bytes::from_static(b"x")] });
+    let removed = cluster.ask_now(here, Op::SetRemove { members: vec![Bytes::from_static(b"x")] });
     assert!(removed.result.is_ok() && removed.receipt.acks.len() == 2, "{removed:?}");
     // The owner goes down again, so the stale hint is the second reply.
     cluster.set_liveness(here, other, false);
-    let read = cluster.run_now(here, Op::SetMembers);
+    let read = cluster.ask_now(here, Op::SetMembers);
     assert_eq!(read.receipt.acks.len(), 2, "the fallback node has answered: {read:?}");
     assert_eq!(read.result.unwrap(), Reply::Members(Vec::new()));
 }
@@ -39,22 +36,20 @@ fn a_stale_hint_does_not_resurrect_a_member() {
 /// A removal that listed only the latest addition would leave the member on an owner that missed that addition.
 #[test]
 fn a_removal_also_works_on_an_owner_that_missed_a_repeated_addition() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let (owners, _) = placement(&layout);
     let member = || vec![Bytes::from_static(b"x")];
     // First case: the stale owner is not read, and the latest entry lists the dot that it superseded. Second case: the
     // stale owner is read and supplies a dot that no entry lists any more.
-    for (coordinator, missed) in [(owners[0], 1), (owners[2], 2)] {
-        let mut cluster = Cluster::new(&layout);
+    for (coordinator, missed) in [(0, 1), (2, 2)] {
+        let mut cluster = Cluster::in_sync(3);
         for added in 0..=missed {
-            assert!(cluster.run_now(owners[0], Op::SetAdd { members: member() }).result.is_ok());
-            cluster.lagging = (added < missed).then_some(owners[2]);
+            assert!(cluster.ask_now(0, Op::SetAdd { members: member() }).result.is_ok());
+            cluster.lagging = (added < missed).then_some(2);
         }
         assert_eq!(
-            cluster.run_now(coordinator, Op::SetRemove { members: member() }).result.unwrap(),
+            cluster.ask_now(coordinator, Op::SetRemove { members: member() }).result.unwrap(),
             Reply::Integer(1)
         );
-        let read = cluster.read(owners[2], Level::Count(1), Op::SetMembers);
+        let read = cluster.read(2, Level::Count(1), Op::SetMembers);
         assert_eq!(read, Some(Reply::Members(Vec::new())), "it had missed {missed}");
     }
 }
@@ -62,14 +57,12 @@ fn a_removal_also_works_on_an_owner_that_missed_a_repeated_addition() {
 /// The read must fail immediately instead of waiting for its deadline.
 #[test]
 fn a_read_fails_immediately_if_only_fallback_nodes_without_hints_reply() {
-    let layout = layout(&["n1", "n2", "n3", "n4", "n5"], 3);
-    let (owners, _) = placement(&layout);
-    let mut cluster = Cluster::new(&layout);
-    assert!(cluster.run_now(owners[0], Op::SetAdd { members: vec![Bytes::from_static(b"x")] }).result.is_ok());
-    let (_, left) = placement(&layout);
+    let mut cluster = Cluster::in_sync(5);
+    assert!(cluster.ask_now(0, Op::SetAdd { members: vec![Bytes::from_static(b"x")] }).result.is_ok());
+    let left = [3, 4];
     cluster.cut_off(&left);
     for asked in left {
-        let read = cluster.run_now(asked, Op::SetMembers).result;
+        let read = cluster.ask_now(asked, Op::SetMembers).result;
         assert!(matches!(read, Err(RequestError::Unavailable { needed: 2, .. })), "{read:?}");
     }
 }
@@ -77,47 +70,44 @@ fn a_read_fails_immediately_if_only_fallback_nodes_without_hints_reply() {
 /// One refusal must not discard the replies of the other owners.
 #[test]
 fn replies_still_count_after_another_owner_refuses() {
-    let layout = layout(&["n1", "n2", "n3", "n4", "n5"], 5);
-    let (owners, _) = placement(&layout);
-    let mut node = Cluster::new(&layout).nodes.remove(&owners[0]).unwrap();
-    let request = Request::new(Key::new("k"), Op::Get);
-    let mut turn = |input| node.turn(START, [input]);
-    let asked = turn(Input::Request { ticket: 1, request, sole: false }).sends;
-    let [(refuses, _, first), (answers, _, second)] = &asked[..] else { panic!("two are asked: {asked:?}") };
-    let reply = |from: NodeId, asked: &PeerMessage, result| {
-        let Body::Read { ticket, .. } = asked.body else { panic!("{asked:?}") };
-        let message = PeerMessage { partition: asked.partition, body: Body::ReadReply { ticket, result } };
-        Input::Message { from, message }
+    let mut cluster = Cluster { holds: |_| true, ..Cluster::with_layout(numbered(5, 5, 1)) };
+    let refuse = |cluster: &mut Cluster, asked: Envelope| {
+        let message = asked.message.refused("owner", Refusal::Busy { cause: "its disk is full".into() }).unwrap();
+        cluster.deliver(0, cluster.arrival(Envelope { from: asked.to, to: 0, message, ..asked }));
     };
-    let same = || Ok(Reading { rows: Rows::Same, op_known: None, novice: false, mixed: false });
-    let more = turn(reply(*refuses, first, Err(Refusal::Busy { cause: "its disk is full".into() }))).sends;
-    let [(next, _, third)] = &more[..] else { panic!("one more is asked: {more:?}") };
-    assert!(turn(reply(*answers, second, same())).replies.is_empty());
-    let replies = turn(reply(*next, third, same())).replies;
-    assert_eq!(replies.first().map(|(_, response)| &response.result), Some(&Ok(Reply::Value(None))));
+    let take_reads = |cluster: &mut Cluster| Vec::from_iter(cluster.in_flight.drain(..).filter(Envelope::is_read));
+    let read = cluster.post_op(0, Op::Get);
+    // A refused round makes the coordinator ask for rows.
+    take_reads(&mut cluster).into_iter().for_each(|round| refuse(&mut cluster, round));
+    let [first, second] = take_reads(&mut cluster).try_into().expect("two are asked");
+    refuse(&mut cluster, first);
+    let [third] = take_reads(&mut cluster).try_into().expect("one more is asked");
+    for asked in [second, third] {
+        assert!(cluster.response(read).is_none());
+        cluster.deliver(asked.to, cluster.arrival(asked));
+        cluster.deliver_if(Envelope::is_read_reply);
+    }
+    assert_eq!(cluster.result(read), Ok(Reply::Value(None)));
 }
 
 #[test]
 fn an_owner_with_a_matching_digest_is_reread_to_check_a_hint() {
-    let layout = layout(&["n1", "n2", "n3", "n4"], 3);
-    let nodes = ids(&layout);
-    let (owners, _) = placement(&layout);
-    let fallback = *nodes.iter().find(|node| !owners.contains(node)).unwrap();
-    let mut cluster = Cluster::new(&layout);
+    let fallback = 3;
+    let mut cluster = Cluster::in_sync(4);
     let member = || vec![Bytes::from_static(b"x")];
 
     // One owner misses both the addition of x, which a fallback node stores for it, and the removal.
-    let (behind, first, second) = (owners[2], owners[0], owners[1]);
+    let (behind, first, second) = (2, 0, 1);
     cluster.lagging = Some(behind);
     for node in [first, second, fallback] {
         cluster.set_liveness(node, behind, false);
     }
     cluster.unreachable.clear();
-    assert_eq!(cluster.run_now(first, Op::SetAdd { members: member() }).result.unwrap(), Reply::Integer(1));
+    assert_eq!(cluster.ask_now(first, Op::SetAdd { members: member() }).result.unwrap(), Reply::Integer(1));
     for node in [first, second, fallback] {
         cluster.set_liveness(node, behind, true);
     }
-    assert_eq!(cluster.run_now(second, Op::SetRemove { members: member() }).result.unwrap(), Reply::Integer(1));
+    assert_eq!(cluster.ask_now(second, Op::SetRemove { members: member() }).result.unwrap(), Reply::Integer(1));
 
     // That owner coordinates a read while another is down. The third owner's digest matches (no rows), and the hint
     // contains x.
@@ -130,35 +120,30 @@ fn an_owner_with_a_matching_digest_is_reread_to_check_a_hint() {
 
 #[test]
 fn the_receipt_of_a_refused_write_lists_the_reachable_nodes() {
-    let layout = layout(&["n1", "n2"], 2);
-    let nodes = ids(&layout);
-    let mut cluster = Cluster::new(&layout);
-    cluster.set_liveness(nodes[0], nodes[1], false);
+    let mut cluster = Cluster::with_layout(numbered(2, 2, 1));
+    cluster.set_liveness(0, 1, false);
     let value = Bytes::from_static(b"x");
     let set = Op::Set { value, expiry: SetExpiry::Never, condition: Condition::Always, old: false };
-    let refused = cluster.run_now(nodes[0], set);
+    let refused = cluster.ask_now(0, set);
     assert!(matches!(refused.result, Err(RequestError::Unavailable { needed: 2, reachable: 1, .. })), "{refused:?}");
     assert_eq!(refused.receipt.needed, 2);
-    assert_eq!(refused.receipt.acks.iter().map(|ack| ack.node).collect::<Vec<_>>(), nodes[..1]);
-    assert_eq!(refused.receipt.missing, nodes[1..]);
+    assert_eq!(refused.receipt.acks.iter().map(|ack| ack.node).collect::<Vec<_>>(), [cluster.id(0)]);
+    assert_eq!(refused.receipt.missing, [cluster.id(1)]);
 }
 
 /// An overloaded node would get even less done if every queued request needed a pre-read.
 #[test]
 fn a_request_sent_to_one_node_only_needs_no_pre_read_however_late() {
-    let (mut cluster, nodes) = three_nodes();
-    cluster.unreachable = nodes[1..].to_vec();
+    let mut cluster = Cluster::in_sync(3);
+    cluster.unreachable = cluster.all_but(1);
     let add = || Op::SetAdd { members: vec![Bytes::from_static(b"x")] };
-    assert_eq!(
-        cluster.submit_late(nodes[0], add(), false).len(),
-        0,
-        "another node may have run it, so the coordinator does a pre-read"
-    );
+    let late = cluster.post_late(1, add(), false);
+    assert!(cluster.response(late).is_none(), "another node may have run it, so the coordinator does a pre-read");
     // Use a new cluster, because the unanswered request still holds the key's lock.
-    let (mut cluster, nodes) = three_nodes();
-    cluster.unreachable = nodes[1..].to_vec();
-    let answers = cluster.submit_late(nodes[0], add(), true);
-    assert_eq!(answers.first().expect("answered at once").result, Ok(Reply::Integer(1)));
+    let mut cluster = Cluster::in_sync(3);
+    cluster.unreachable = cluster.all_but(1);
+    let late = cluster.post_late(1, add(), true);
+    assert_eq!(cluster.result(late), Ok(Reply::Integer(1)));
 }
 
 #[derive(Clone, Debug)]
@@ -174,7 +159,7 @@ fn steps() -> impl Strategy<Value = (bool, Vec<Step>)> {
     let name = || "[a-z]{1,2}".prop_map(Bytes::from);
     let names = move |most| proptest::collection::vec(name(), 1..most);
     let deadline = |at_ms| Op::SetDeadline { at_ms, condition: DeadlineCondition::Always };
-    let deadline = move || prop_oneof![Just(Some(1_800_000_000_020)), Just(None)].prop_map(deadline);
+    let deadline = move || prop_oneof![Just(Some(IN_SYNC_MS + 20)), Just(None)].prop_map(deadline);
     let of_set = prop_oneof![
         6 => names(12).prop_map(|members| Op::SetAdd { members }),
         2 => names(80).prop_map(|members| Op::SetRemove { members }),
@@ -210,23 +195,20 @@ proptest! {
         limit in 1..9_u32,
         asked in 0..4_usize,
     ) {
-        let layout = layout(&["n1", "n2", "n3", "n4"], 3);
-        let nodes = ids(&layout);
-        let mut cluster = Cluster::new(&layout);
+        let mut cluster = Cluster::in_sync(4);
         for step in steps {
             match step {
-                Step::Ask(node, op) => drop(cluster.submit(nodes[node], op)),
-                Step::Cut(node) => cluster.unreachable = node.map(|node| nodes[node]).into_iter().collect(),
+                Step::Ask(node, op) => _ = cluster.post_op(node, op),
+                Step::Cut(node) => cluster.unreachable = node.into_iter().collect(),
                 Step::See(node, up) => {
                     let back = cluster.unreachable.clone().into_iter().map(|node| (node, true));
-                    for (other, up) in back.chain((!up).then_some((nodes[node], false))) {
-                        nodes.iter().filter(|of| **of != other).for_each(|of| cluster.set_liveness(*of, other, up));
+                    for (other, up) in back.chain((!up).then_some((node, false))) {
+                        cluster.all_but(other).into_iter().for_each(|of| cluster.set_liveness(of, other, up));
                     }
                 }
             }
         }
         cluster.unreachable.clear();
-        let asked = nodes[asked];
         // Time does not advance here, so nothing expires between pages.
         let whole = if of_set { Op::SetMembers } else { Op::HashAll };
         let levels = [Level::All, Level::Quorum, Level::Count(1)];
@@ -269,19 +251,18 @@ proptest! {
         seed in any::<u64>(),
         remove in any::<bool>(),
     ) {
-        let layout = layout(&["n1", "n2", "n3", "n4"], 3);
-        let asked = layout.members[(seed % 4) as usize].id;
-        let mut cluster = Cluster::new(&layout);
+        let asked = (seed % 4) as usize;
+        let mut cluster = Cluster::in_sync(4);
         let name = |number: usize| Bytes::from(format!("m{number}"));
         if size > 0 {
-            cluster.run_now(asked, Op::SetAdd { members: (0..size).map(name).collect() });
+            cluster.ask_now(asked, Op::SetAdd { members: (0..size).map(name).collect() });
         }
         if removed > 0 {
-            cluster.run_now(asked, Op::SetRemove { members: (0..removed).map(name).collect() });
+            cluster.ask_now(asked, Op::SetRemove { members: (0..removed).map(name).collect() });
         }
         let there = size.saturating_sub(removed);
         let op = Op::SetPick { count, repeat: false, remove, seed };
-        let Reply::Members(mut picked) = cluster.run_now(asked, op).result.unwrap() else { panic!("members") };
+        let Reply::Members(mut picked) = cluster.ask_now(asked, op).result.unwrap() else { panic!("members") };
         prop_assert_eq!(picked.len(), there.min(count as usize));
         picked.sort();
         let Reply::Members(left) = cluster.read(asked, Level::All, Op::SetMembers).unwrap() else { panic!("members") };
@@ -305,11 +286,10 @@ proptest! {
 fn every_member_is_picked_about_as_often() {
     const MEMBERS: usize = 100;
     const PICKS: u64 = 4_000;
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let asked = layout.members[0].id;
-    let mut cluster = Cluster::new(&layout);
+    let asked = 1;
+    let mut cluster = Cluster::in_sync(3);
     cluster
-        .run_now(asked, Op::SetAdd { members: (0..MEMBERS).map(|number| Bytes::from(format!("m{number}"))).collect() });
+        .ask_now(asked, Op::SetAdd { members: (0..MEMBERS).map(|number| Bytes::from(format!("m{number}"))).collect() });
     let mut picked: BTreeMap<Bytes, u64> = BTreeMap::new();
     for seed in 0..PICKS {
         let op = Op::SetPick { count: 1, repeat: false, remove: false, seed };

@@ -3,66 +3,44 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use proptest::test_runner::{RngSeed, TestCaseError};
-use tidewater::data::clock::Now;
-use tidewater::data::consistency::Level;
-use tidewater::data::decimal::Decimal;
-use tidewater::data::id::OpId;
-use tidewater::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, RequestError, Response, SetExpiry};
-use tidewater::node::coordinator::plan;
-use tidewater::node::io::Input;
-use tidewater::sim::load::{self, SiblingsRead};
-use tidewater::sim::random::Random;
-use tidewater::wire::message::Body;
+use proptest::test_runner::TestCaseError;
 
-use super::cluster::{Cluster, Envelope, START, ids, layout, placement, three_nodes};
 use super::model::Model;
-use super::ops::{increment, set};
+use super::ops::{add, dice, expire_at, increment, set};
+use super::{Cluster, Envelope};
+use crate::data::consistency::Level;
+use crate::data::decimal::Decimal;
+use crate::data::id::OpId;
+use crate::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, RequestError, Response, SetExpiry};
+use crate::data::path::PLACES;
+use crate::node::coordinator::plan;
 
 /// After a stall all request deadlines have passed, but the peers' replies may be waiting unread.
 #[test]
 fn a_stalled_coordinator_reads_pending_replies_before_timing_out() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
     // The first owner coordinates both writes itself. A forwarded write would expire during the stall.
-    let (owners, _) = placement(&layout);
-    let (here, there) = (owners[0], owners[1]);
     // A conditional write needs a pre-read before it writes.
     for condition in [Condition::Always, Condition::Absent] {
         for (timer_first, is_answered) in [(false, true), (true, true), (true, false)] {
-            let mut now = START;
-            let mut nodes = Cluster::new(&layout).nodes;
-            let mut turn = |node, now: Now, input: Option<Input>| nodes.get_mut(&node).unwrap().turn(now, input);
-            let value = Bytes::from_static(b"x");
-            let set = Op::Set { value, expiry: SetExpiry::Never, condition, old: false };
-            let request = Request::new(Key::new(Bytes::from_static(b"k")), set);
-            let deadline_us = now.mono_us + request.timeout_us;
-            let mut out = turn(here, now, Some(Input::Request { ticket: 1, request, sole: true }));
-            assert!(out.replies.is_empty());
-
-            now.mono_us = deadline_us + 700_000;
-            now.wall_ms += 2_700;
+            let mut net = Cluster::scripted();
+            let set = Op::Set { value: "x".into(), expiry: SetExpiry::Never, condition, old: false };
+            let request = Request::new(Key::new("k"), set);
+            let stall_ms = request.timeout_us / 1_000 + 700;
+            let ticket = net.post(0, request, true);
+            net.skip_ms(stall_ms);
             if timer_first {
-                assert!(turn(here, now, None).replies.is_empty(), "nothing has been read yet");
+                net.deliver(0, None);
             }
-            let actual = if is_answered {
-                loop {
-                    let asked = out.sends.into_iter().find(|(to, ..)| *to == there).expect("a message to the peer").2;
-                    let said = turn(there, now, Some(Input::Message { from: here, message: asked })).sends;
-                    let message = said.into_iter().find(|(to, ..)| *to == here).expect("a reply from the peer").2;
-                    out = turn(here, now, Some(Input::Message { from: there, message }));
-                    if let Some((_, actual)) = out.replies.pop() {
-                        break actual;
-                    }
-                }
+            assert!(net.response(ticket).is_none(), "nothing has been read yet");
+            if is_answered {
+                let peer = net.in_flight[0].to;
+                net.deliver_if(|envelope| envelope.to == peer || envelope.from == peer);
             } else {
                 // The deadline is extended only by the time lost in the stall, plus 100 ms to read the replies.
-                let steps = (0..43).map(|_| {
-                    now.mono_us += 50_000;
-                    turn(here, now, None).replies
-                });
-                steps.flatten().next().expect("the request eventually times out").1
-            };
-            match actual.result {
+                (0..43).for_each(|_| net.tick(50));
+            }
+            let actual = net.result(ticket);
+            match actual {
                 Ok(_) if is_answered => {}
                 Err(RequestError::Timeout { .. }) if !is_answered => {}
                 _ => panic!("{condition:?}, {timer_first}, {is_answered}: {actual:?}"),
@@ -82,24 +60,23 @@ fn a_delayed_first_attempt_does_not_overwrite_the_next_write() {
     // `ask` runs until only the messages that `holds` selects are left.
     let ask = |cluster: &mut Cluster, at: usize, request: Request, holds: &dyn Fn(&Envelope) -> bool| {
         cluster.answers.clear();
-        let ticket = cluster.ticket();
-        cluster.turn(at, Some(Input::Request { ticket, request, sole: false }));
+        cluster.post(at, request, false);
         cluster.deliver_except(holds);
         // The abandoned coordinator may reply with an error.
-        cluster.answers.drain(..).filter_map(|(_, response)| response.result.ok()).collect::<Vec<_>>()
+        cluster.answers.values().filter_map(|(response, _)| response.result.clone().ok()).collect::<Vec<_>>()
     };
     // The first coordinator either wrote immediately, or received the request late and did a pre-read.
     for late in [false, true] {
-        let (cluster, ids) = &mut three_nodes();
-        let nodes @ [first, second, _] = [0, 1, 2].map(|at| cluster.index_of(ids[at]));
+        let cluster = &mut Cluster { holds: |_| true, ..Cluster::in_sync(3) };
+        let (first, second) = (1, 0);
         let sent_ms = cluster.now.wall_ms;
-        cluster.advance_ms(if late { 500 } else { 0 });
+        cluster.skip_ms(if late { 500 } else { 0 });
         // Only the first coordinator's reads get through. The replies and its writes are held back.
         let actual = ask(cluster, first, write("old", sent_ms, true), &|one| {
-            one.to == first || one.from == first && !matches!(one.message.body, Body::Read { .. })
+            one.to == first || one.from == first && !one.is_read()
         });
         assert!(actual.is_empty(), "the first attempt is unacknowledged");
-        cluster.advance_ms(if late { 1 } else { 401 });
+        cluster.skip_ms(if late { 1 } else { 401 });
         // The second coordinator cannot find the first attempt, because the first coordinator is unresponsive.
         let silent = |one: &Envelope| one.from == first || one.to == first;
         let mut actual = ask(cluster, second, write("old", sent_ms, false), &silent);
@@ -107,18 +84,18 @@ fn a_delayed_first_attempt_does_not_overwrite_the_next_write() {
             if !actual.is_empty() {
                 break;
             }
-            cluster.advance_ms(10);
+            cluster.skip_ms(10);
             actual = ask(cluster, second, Request::new(Key::new("z"), Op::Get), &silent);
             actual.retain(|actual| !matches!(actual, Reply::Value(_)));
         }
         assert!(matches!(actual[..], [Reply::Bool(true)]), "{late}: {actual:?}");
-        cluster.advance_ms(5);
+        cluster.skip_ms(5);
         let next = write("new", cluster.now.wall_ms, true);
         let actual = ask(cluster, second, next, &silent);
         assert!(matches!(actual[..], [Reply::Bool(true)]), "{late}: {actual:?}");
-        cluster.advance_ms(5);
-        cluster.deliver(|_| true);
-        for node in nodes {
+        cluster.skip_ms(5);
+        cluster.deliver_all();
+        for node in 0..3 {
             let actual = ask(cluster, node, Request::new(Key::new("k"), Op::Get), &|_| false);
             assert_eq!(actual, [Reply::Value(Some(Bytes::from_static(b"new")))], "{late}, at {node}");
         }
@@ -161,14 +138,52 @@ fn uses() -> impl Strategy<Value = Use> {
     })
 }
 
+/// Draws an operation of any data type. `number` makes a sibling's value unique.
+fn any_op(below: &mut impl FnMut(usize) -> usize, number: usize, wall_ms: u64) -> Op {
+    let members = Vec::from_iter((0..=below(2)).map(|_| Bytes::from(format!("m{}", below(4)))));
+    let (by, soon) = (Decimal::from_integer(1 + below(9) as i64), wall_ms + below(5_001) as u64);
+    let (from, limit) = (PLACES / 1_024 * below(1_024) as u64, 1 + below(3) as u32);
+    match below(27) {
+        0 => Op::Kind,
+        1 => Op::Exists,
+        2 => Op::Deadline,
+        3 => Op::SetDeadline { at_ms: (below(10) < 7).then_some(soon), condition: DeadlineCondition::Always },
+        4 | 5 => Op::Delete,
+        6..=8 => Op::Set {
+            value: by.to_string().into(),
+            expiry: [SetExpiry::Never, SetExpiry::Keep, SetExpiry::At(soon)][below(3)],
+            condition: [Condition::Always, Condition::Absent, Condition::Present][below(3)],
+            old: below(5) == 0,
+        },
+        9 => Op::GetDelete,
+        10 => Op::GetExpire { at_ms: [None, Some(None), Some(Some(soon))][below(3)] },
+        11 => Op::Append { value: "1".into() },
+        12 | 13 => Op::Increment { by, integer: below(2) == 0 },
+        14 | 15 => Op::SetAdd { members },
+        16 => Op::SetRemove { members },
+        17 => Op::SetPick { count: 1, repeat: false, remove: below(2) == 0, seed: below(usize::MAX) as u64 },
+        18 | 19 => Op::HashSet {
+            fields: members.into_iter().map(|field| (field, by.to_string().into())).collect(),
+            absent_only: below(10) < 3,
+        },
+        20 => Op::HashRemove { fields: members },
+        21 => Op::HashIncrement { field: members[0].clone(), by, integer: false },
+        22 => Op::SiblingsPut { value: format!("v{number}").into(), context: None },
+        23 => Op::SetPageRemove { from, limit },
+        24 => Op::HashPageRemove { from, limit },
+        25 => Op::DeleteRest,
+        _ => Op::FlagSet { on: below(2) == 0 },
+    }
+}
+
 fn draw_op(of: &Use, draw: u64, number: usize, wall_ms: u64) -> Op {
-    let random = &mut Random::new(draw);
-    if random.chance(250_000) {
+    let mut below = dice(draw);
+    if below(4) == 0 {
         return of.read.clone();
     }
     let own = plan::own_components(&of.read);
     loop {
-        let (_, op, _) = load::draw(random, b"x", 1, number, wall_ms, &SiblingsRead::new());
+        let op = any_op(&mut below, number, wall_ms);
         let wanted = match op {
             Op::Append { .. } => !of.counts && !of.ends,
             Op::Set { expiry, condition, .. } => {
@@ -177,7 +192,7 @@ fn draw_op(of: &Use, draw: u64, number: usize, wall_ms: u64) -> Op {
             }
             Op::HashSet { absent_only, .. } => !(of.counts || of.ends && absent_only),
             Op::Increment { .. } | Op::HashIncrement { .. } => of.counts,
-            Op::SetDeadline { condition, .. } => of.ends && condition == DeadlineCondition::Always,
+            Op::SetDeadline { .. } => of.ends,
             Op::GetExpire { at_ms } => of.ends || at_ms.is_none(),
             _ => true,
         };
@@ -213,14 +228,14 @@ fn at_least(actual: &[u8], expected: &[u8]) -> bool {
 
 /// Runs the steps and compares every reply with the sequential model.
 fn check_steps(of: &Use, steps: Vec<Step>, exact: bool) -> Result<(), TestCaseError> {
-    let (mut cluster, nodes) = three_nodes();
+    let mut cluster = Cluster::in_sync(3);
     let mut model = Model::default();
     let mut history = Vec::new();
     for (number, Step { at, misses, rest_ms, draw }) in steps.into_iter().enumerate() {
-        cluster.advance_ms(rest_ms);
-        let op = draw_op(of, draw, number, cluster.now.wall_ms);
-        cluster.lagging = misses.map(|misses| nodes[misses]);
-        let response = cluster.run(nodes[at], op.clone());
+        cluster.skip_ms(rest_ms);
+        let op = model.with_one_expiry(draw_op(of, draw, number, cluster.now.wall_ms), cluster.now.wall_ms);
+        (cluster.lagging, cluster.newest_first) = (misses, draw % 2 == 0);
+        let response = cluster.ask(at, op.clone());
         let mut actual = response.result;
         history.push(format!("{} at {at}, deaf {misses:?}: {op:?} -> {actual:?}", cluster.now.wall_ms));
         if let Ok(Reply::Siblings { context, .. }) = &mut actual {
@@ -228,7 +243,7 @@ fn check_steps(of: &Use, steps: Vec<Step>, exact: bool) -> Result<(), TestCaseEr
         }
         let checked = model.check(&op, cluster.now.wall_ms, &actual);
         // A write without a pre-read is answered from its coordinator's state, so its reply is not checked.
-        let asks = op.is_read() || plan::gathers(&op);
+        let asks = op.is_read() || plan::needs_pre_read(&op);
         let checked = match checked {
             Err((expected, _)) if !exact && of.ends && op == of.read => {
                 prop_assert!(
@@ -247,9 +262,7 @@ fn check_steps(of: &Use, steps: Vec<Step>, exact: bool) -> Result<(), TestCaseEr
 }
 
 proptest! {
-    // The seed is fixed because about one random case in several hundred thousand is known to fail: two owners that
-    // each lack a write of the other.
-    #![proptest_config(ProptestConfig { cases: 5000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 5000, ..ProptestConfig::default() })]
 
     #[test]
     fn replies_match_the_model_through_any_coordinator(of in uses(), steps in proptest::collection::vec(step(), 1..40)) {
@@ -267,24 +280,64 @@ proptest! {
     }
 }
 
+/// Node 1 has missed increments, and node 2 has missed their TTL and their removal. These two form the next write's quorum.
+#[test]
+fn an_addition_inherits_no_ttl_from_increments_that_an_owner_knows_only_as_reset() {
+    let count =
+        |field: &'static str| Op::HashIncrement { field: field.into(), by: Decimal::from_integer(1), integer: true };
+    // Unlike `Delete`, the removal of a page does not close the generation.
+    for removal in [Op::Delete, Op::HashPageRemove { from: 0, limit: 10 }] {
+        for (writer, missed_by) in [(0, [1, 1]), (0, [1, 2]), (0, [2, 1]), (2, [1, 1]), (2, [1, 0]), (2, [0, 1])] {
+            for field in ["f", "g"] {
+                let mut net = Cluster::scripted();
+                for misses in missed_by {
+                    net.finish(writer, count("f"), Some(misses)).unwrap();
+                }
+                net.finish(0, expire_at(net.now.wall_ms + 1_000), Some(2)).unwrap();
+                net.finish(0, removal.clone(), Some(2)).unwrap();
+                net.finish(2, count(field), Some(0)).unwrap();
+                net.skip_ms(2_000);
+                let expected = Reply::Pairs(vec![(field.into(), "1".into())]);
+                assert_eq!(net.finish(1, Op::HashAll, None), Ok(expected), "{removal:?}, {writer}, {missed_by:?}");
+            }
+        }
+    }
+}
+
+/// The coordinator has the key's only entry, but none of its expiry rows.
+#[test]
+fn a_relocated_addition_keeps_the_ttl_of_the_entry_that_it_replaces() {
+    for addition in [add("m"), Op::FlagSet { on: true }] {
+        let mut net = Cluster::scripted();
+        let ends_ms = net.now.wall_ms + 5_000;
+        net.finish(2, addition.clone(), None).unwrap();
+        for op in [expire_at(ends_ms - 1_000), Op::Delete, addition.clone()] {
+            net.finish(0, op, Some(2)).unwrap();
+        }
+        net.finish(0, addition.clone(), None).unwrap();
+        net.finish(0, expire_at(ends_ms), Some(2)).unwrap();
+        net.finish(2, addition, None).unwrap();
+        net.assert_reads_everywhere(&Op::Deadline, &Reply::Deadline(Some(Some(ends_ms))));
+    }
+}
+
 /// Anti-entropy can deliver a mutation before its `Replicate` message. The owner must not then report the expiry that
 /// the mutation rewrote as removed.
 #[test]
 fn an_expiry_survives_a_mutation_that_anti_entropy_delivered_first() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let node = layout.members[0].id;
-    let mut cluster = Cluster::new(&layout);
+    let node = 1;
+    let mut cluster = Cluster::in_sync(3);
     let hset = |list: &[&'static str]| Op::HashSet {
         fields: list.iter().map(|name| (Bytes::from_static(name.as_bytes()), Bytes::from_static(b"7"))).collect(),
         absent_only: false,
     };
-    cluster.run(node, hset(&["m0"]));
+    cluster.ask(node, hset(&["m0"]));
     let ends_ms = cluster.now.wall_ms + 60_000;
-    cluster.run(node, Op::SetDeadline { at_ms: Some(ends_ms), condition: DeadlineCondition::Always });
+    cluster.ask(node, Op::SetDeadline { at_ms: Some(ends_ms), condition: DeadlineCondition::Always });
     for rest_ms in (0..2_000).step_by(37) {
-        cluster.advance_ms(rest_ms);
-        cluster.run(node, hset(&["m0", "m3"]));
-        let left = cluster.run(node, Op::Deadline);
+        cluster.skip_ms(rest_ms);
+        cluster.ask(node, hset(&["m0", "m3"]));
+        let left = cluster.ask(node, Op::Deadline);
         assert!(
             matches!(left.result, Ok(Reply::Deadline(Some(Some(at_ms)))) if at_ms == ends_ms),
             "{rest_ms} ms: {left:?}"
@@ -295,17 +348,18 @@ fn an_expiry_survives_a_mutation_that_anti_entropy_delivered_first() {
 /// A value that resets increments unknown to its coordinator must not also reset later increments.
 #[test]
 fn an_increment_after_a_set_survives() {
-    let (mut cluster, ids) = three_nodes();
-    cluster.lagging = Some(ids[0]);
-    assert_eq!(cluster.run_now(ids[1], increment()).result, Ok(Reply::Integer(1)));
+    let mut cluster = Cluster::in_sync(3);
+    cluster.lagging = Some(1);
+    assert_eq!(cluster.ask_now(0, increment()).result, Ok(Reply::Integer(1)));
     cluster.lagging = None;
-    cluster.delay_acks_to = Some(ids[0]);
-    assert!(cluster.submit(ids[0], set("10")).is_empty(), "the coordinator waits for acknowledgements");
-    assert!(cluster.run_now(ids[1], increment()).result.is_ok());
-    let actual: Vec<_> = cluster.release().into_iter().map(|response| response.result).collect();
-    assert_eq!(actual, [Ok(Reply::Bool(true))]);
-    for node in ids {
-        let sum = cluster.run_now(node, Op::Get).result;
+    cluster.holds = |envelope| envelope.to == 1 && envelope.is_ack();
+    let pending = cluster.post_op(1, set("10"));
+    assert!(cluster.response(pending).is_none(), "the coordinator waits for acknowledgements");
+    assert!(cluster.ask_now(0, increment()).result.is_ok());
+    cluster.release();
+    assert_eq!(cluster.result(pending), Ok(Reply::Bool(true)));
+    for node in 0..3 {
+        let sum = cluster.ask_now(node, Op::Get).result;
         assert_eq!(sum, Ok(Reply::Value(Some(Bytes::from_static(b"11")))), "at {node}");
     }
 }
@@ -315,33 +369,33 @@ fn an_increment_after_a_set_survives() {
 #[test]
 fn a_set_does_not_succeed_before_earlier_increments_are_reset() {
     let is_unsure = |response: &Response| matches!(response.result, Err(RequestError::Timeout { mutation: true, .. }));
-    for (late, other) in [(true, 1), (false, 1), (false, 2)] {
-        let (mut cluster, ids) = three_nodes();
-        cluster.lagging = Some(ids[0]);
+    for (late, other) in [(true, 0), (false, 0), (false, 2)] {
+        let mut cluster = Cluster::in_sync(3);
+        cluster.lagging = Some(1);
         assert_eq!(
-            cluster.run_now(ids[1], Op::Increment { by: Decimal::from_integer(5), integer: true }).result,
+            cluster.ask_now(0, Op::Increment { by: Decimal::from_integer(5), integer: true }).result,
             Ok(Reply::Integer(5))
         );
         cluster.lagging = None;
-        cluster.delay_acks_to = Some(ids[0]);
+        cluster.holds = |envelope| envelope.to == 1 && envelope.is_ack();
         let op_id = OpId::new(cluster.now.wall_ms, [77; 10]);
-        assert!(
-            cluster.submit_attempt(ids[0], set("10"), op_id, true).is_empty(),
-            "the coordinator waits for acknowledgements"
-        );
+        let pending = cluster.post_attempt(1, set("10"), op_id, true);
+        assert!(cluster.response(pending).is_none(), "the coordinator waits for acknowledgements");
         if late {
-            (0..3).for_each(|_| assert!(cluster.tick().is_empty(), "the coordinator waits for acknowledgements"));
-            let actual = cluster.release();
-            assert!(actual.len() == 1 && is_unsure(&actual[0]), "{actual:?}");
+            cluster.pass_ms(150);
+            assert!(cluster.response(pending).is_none(), "the coordinator waits for acknowledgements");
+            cluster.release();
+            let actual = cluster.response(pending);
+            assert!(actual.is_some_and(is_unsure), "{actual:?}");
             continue;
         }
-        let actual = cluster.retry(ids[other], set("10"), op_id);
+        let actual = cluster.retry(other, set("10"), op_id);
         assert!(is_unsure(&actual), "{actual:?}");
-        let actual: Vec<_> = cluster.release().into_iter().map(|response| response.result).collect();
-        assert_eq!(actual, [Ok(Reply::Bool(true))]);
-        assert_eq!(cluster.retry(ids[other], set("10"), op_id).result, Ok(Reply::Bool(true)));
-        for node in &ids {
-            assert_eq!(cluster.run_now(*node, Op::Get).result, Ok(Reply::Value(Some("10".into()))), "at {node}");
+        cluster.release();
+        assert_eq!(cluster.result(pending), Ok(Reply::Bool(true)));
+        assert_eq!(cluster.retry(other, set("10"), op_id).result, Ok(Reply::Bool(true)));
+        for node in 0..3 {
+            assert_eq!(cluster.ask_now(node, Op::Get).result, Ok(Reply::Value(Some("10".into()))), "at {node}");
         }
     }
 }
@@ -350,20 +404,22 @@ fn a_set_does_not_succeed_before_earlier_increments_are_reset() {
 /// survive.
 #[test]
 fn an_increment_between_two_timestamps_of_a_set_survives() {
-    for (ahead, other) in [(1, 2), (2, 1)] {
-        let (mut cluster, ids) = three_nodes();
-        cluster.run_now(ids[ahead], increment());
+    for (ahead, other) in [(0, 2), (2, 0)] {
+        let mut cluster = Cluster::in_sync(3);
+        cluster.ask_now(ahead, increment());
         // Only one owner holds a value with a later timestamp than the coordinator will assign.
-        cluster.unreachable = vec![ids[0], ids[other]];
-        cluster.ahead = Some((ids[ahead], 300));
-        assert!(cluster.submit(ids[ahead], set("7")).is_empty(), "the coordinator waits for acknowledgements");
+        cluster.unreachable = vec![1, other];
+        cluster.ahead_ms = Some((ahead, 300));
+        let pending = cluster.post_op(ahead, set("7"));
+        assert!(cluster.response(pending).is_none(), "the coordinator waits for acknowledgements");
         cluster.unreachable.clear();
-        cluster.delay_acks_to = Some(ids[0]);
-        assert!(cluster.submit(ids[0], set("10")).is_empty(), "the coordinator waits for acknowledgements");
-        assert!(cluster.run_now(ids[other], increment()).result.is_ok());
+        cluster.holds = |envelope| envelope.to == 1 && envelope.is_ack();
+        let pending = cluster.post_op(1, set("10"));
+        assert!(cluster.response(pending).is_none(), "the coordinator waits for acknowledgements");
+        assert!(cluster.ask_now(other, increment()).result.is_ok());
         cluster.release();
-        cluster.advance(3);
-        let sum = cluster.run_now(ids[0], Op::Get).result;
+        cluster.pass(3);
+        let sum = cluster.ask_now(1, Op::Get).result;
         assert!(
             matches!(&sum, Ok(Reply::Value(Some(value))) if value.as_ref() == b"11" || value.as_ref() == b"8"),
             "one of the values, and what was counted on top of it: {sum:?}"
@@ -375,21 +431,17 @@ fn an_increment_between_two_timestamps_of_a_set_survives() {
 /// meanwhile.
 #[test]
 fn an_increment_survives_the_timed_out_pre_read_of_another() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids = ids(&layout);
-    for node in &ids {
-        let mut cluster = Cluster::new(&layout);
-        cluster.run_now(*node, increment());
-        cluster.advance(2);
-        cluster.unreachable = ids.iter().copied().filter(|other| other != node).collect();
+    for node in 0..3 {
+        let mut cluster = Cluster::in_sync(3);
+        cluster.ask_now(node, increment());
+        cluster.pass(2);
+        cluster.unreachable = cluster.all_but(node);
         let op_id = OpId::new(cluster.now.wall_ms, [99; 10]);
-        let mut actual = cluster.submit_with_id(*node, Level::Count(1), increment(), op_id);
-        assert!(actual.is_empty(), "the coordinator waits for its pre-read");
-        assert_eq!(cluster.submit_late(*node, increment(), true).len(), 1, "counted at once");
-        while actual.is_empty() {
-            actual = cluster.tick();
-        }
-        assert!(actual[0].result.is_ok(), "{actual:?}");
-        assert_eq!(cluster.read(*node, Level::Count(1), Op::Get), Some(Reply::Value(Some(Bytes::from_static(b"3")))));
+        let pending = cluster.post_with_id(node, Level::Count(1), increment(), op_id);
+        assert!(cluster.response(pending).is_none(), "the coordinator waits for its pre-read");
+        let other = cluster.post_late(node, increment(), true);
+        assert!(cluster.response(other).is_some(), "counted at once");
+        cluster.await_response(pending).result.unwrap();
+        assert_eq!(cluster.read(node, Level::Count(1), Op::Get), Some(Reply::Value(Some(Bytes::from_static(b"3")))));
     }
 }

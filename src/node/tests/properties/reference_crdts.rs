@@ -7,12 +7,11 @@
 use bytes::Bytes;
 use crdts::{CmRDT, CvRDT, MVReg, Orswot, PNCounter};
 use proptest::prelude::*;
-use tidewater::data::consistency::{Consistency, Level};
-use tidewater::data::decimal::Decimal;
-use tidewater::data::id::NodeId;
-use tidewater::data::op::{Op, Reply};
 
-use super::cluster::{Cluster, ids, layout};
+use super::Cluster;
+use crate::data::consistency::{Consistency, Level};
+use crate::data::decimal::Decimal;
+use crate::data::op::{Op, Reply};
 
 const OWNERS: usize = 3;
 
@@ -97,33 +96,34 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..40)
 }
 
-fn run_locally(cluster: &mut Cluster, node: NodeId, op: Op) -> Reply {
+fn run_locally(cluster: &mut Cluster, node: usize, op: Op) -> Reply {
     let one = Consistency { read: Level::Count(1), write: Level::Count(1), ..Consistency::default() };
-    cluster.run_with(node, one, op).result.expect("an isolated owner answers at level one")
+    cluster.ask_with(node, one, op).result.expect("an isolated owner answers at level one")
 }
 
 fn compare<R: Reference>(steps: Vec<Step>) -> Result<(), TestCaseError> {
-    let layout = layout(&["n1", "n2", "n3"], OWNERS as u8);
-    let ids = ids(&layout);
-    let mut cluster = Cluster::new(&layout);
+    let mut cluster = Cluster::in_sync(OWNERS);
     let mut references = vec![R::default(); OWNERS];
     for (number, step) in steps.into_iter().enumerate() {
-        ids.iter().for_each(|id| cluster.cut_off(&[*id]));
+        // The owners are still isolated after a mutation.
+        if cluster.unreachable.len() < OWNERS - 1 {
+            (0..OWNERS).for_each(|node| cluster.cut_off(&[node]));
+        }
         match step {
             Step::Mutate { at, choice } => {
-                references[at].mutate(at, choice, &mut |op| run_locally(&mut cluster, ids[at], op));
+                references[at].mutate(at, choice, &mut |op| run_locally(&mut cluster, at, op));
             }
             Step::Converge { at } => {
                 let next = (at + 1) % OWNERS;
-                cluster.cut_off(&[ids[at], ids[next]]);
-                cluster.advance(3);
+                cluster.cut_off(&[at, next]);
+                cluster.pass(3);
                 let theirs = references[next].clone();
                 references[at].merge(theirs);
                 references[next] = references[at].clone();
             }
         }
         for (at, reference) in references.iter().enumerate() {
-            let (mut expected, mut actual) = reference.values(&mut |op| run_locally(&mut cluster, ids[at], op));
+            let (mut expected, mut actual) = reference.values(&mut |op| run_locally(&mut cluster, at, op));
             expected.sort();
             actual.sort();
             prop_assert_eq!(actual, expected, "owner {} after step {}", at, number);

@@ -1,23 +1,18 @@
 //! Scenarios for four guarantees: expired requests have no effect, a rate limiter's key expires, a strict read ignores an
 //! owner that lost its data, and a sloppy quorum stays available. The simulator checks the same rules at random.
 
-use std::sync::Arc;
-
-use tidewater::data::consistency::{Consistency, Level};
-use tidewater::data::decimal::Decimal;
-use tidewater::data::id::{NodeId, OpId};
-use tidewater::data::op::{Op, Reply, RequestError, Response};
-use tidewater::node::io::Input;
-use tidewater::wire::message::Body;
-
-use super::cluster::{Cluster, layout};
+use super::Cluster;
 use super::ops::{add, expire_at, increment, members, set};
+use crate::data::consistency::{Consistency, Level};
+use crate::data::decimal::Decimal;
+use crate::data::id::OpId;
+use crate::data::op::{Op, Reply, RequestError, Response};
+use crate::ring::record::OUTCOMES_VERSION;
+use crate::wire::levels::LevelBody;
 
 /// Five nodes, with the three owners of the key `k` first.
-fn five_nodes() -> (Cluster, [NodeId; 5]) {
-    let cluster = Cluster::new(&layout(&["n1", "n2", "n3", "n4", "n5"], 3));
-    let nodes = cluster.ids.clone().try_into().unwrap();
-    (cluster, nodes)
+fn five_nodes() -> (Cluster, [usize; 5]) {
+    (Cluster::in_sync(5), [0, 1, 2, 3, 4])
 }
 
 fn strict() -> Consistency {
@@ -46,55 +41,67 @@ fn hash_set() -> Op {
 
 #[test]
 fn a_forwarded_write_that_arrives_after_its_deadline_has_no_effect() {
-    let mut network = Cluster::requests_only();
+    let mut network = Cluster::scripted();
     network.finish(0, set("a"), None).unwrap();
     let ticket = network.start(1, Level::Quorum, Op::Append { value: "-late".into() });
     let delayed = std::mem::take(&mut network.in_flight);
-    assert!(matches!(delayed[..], [ref one] if matches!(one.message.body, Body::Forward { .. })));
-    network.advance_ms(2_000);
-    network.turn(1, None);
-    assert!(matches!(network.answer(ticket), Err(RequestError::Timeout { mutation: true, .. })));
+    assert!(matches!(delayed[..], [ref one] if one.message.is_forward()));
+    network.skip_ms(2_000);
+    network.deliver(1, None);
+    assert!(matches!(network.result(ticket), Err(RequestError::Timeout { mutation: true, .. })));
 
     network.finish(2, set("b"), None).unwrap();
     network.in_flight = delayed;
-    network.deliver(|_| true);
+    network.deliver_all();
     network.assert_reads_everywhere(&Op::Get, &text("b"));
 }
 
 #[test]
 fn a_write_whose_pre_read_is_answered_after_the_deadline_has_no_effect() {
-    let mut network = Cluster::requests_only();
+    let mut network = Cluster::scripted();
     network.finish(0, set("a"), None).unwrap();
     let ticket = network.start(0, Level::Quorum, Op::Delete);
-    network.deliver(|envelope| envelope.to != 0);
-    network.advance_ms(2_001);
-    network.deliver(|_| true);
-    assert!(matches!(network.answer(ticket), Err(RequestError::Timeout { mutation: false, .. })));
+    network.deliver_if(|envelope| envelope.to != 0);
+    network.skip_ms(2_001);
+    network.deliver_all();
+    assert!(matches!(network.result(ticket), Err(RequestError::Timeout { mutation: false, .. })));
     network.assert_reads_everywhere(&Op::Get, &text("a"));
 }
 
+/// Runs cluster version 8, the last in which a forwarded request expires by the wall clock. The owner takes it for expired.
 #[test]
 fn a_forwarded_request_succeeds_although_the_owners_clock_is_far_ahead() {
     let (mut cluster, [a, .., e]) = five_nodes();
-    cluster.ahead = Some((a, 60_000));
-    assert_eq!(cluster.run(e, set("v")).result, Ok(Reply::Bool(true)));
-    assert_eq!(cluster.run(e, Op::Get).result, Ok(text("v")));
+    cluster.set_version(OUTCOMES_VERSION);
+    cluster.ahead_ms = Some((a, 60_000));
+    assert_eq!(cluster.ask(e, set("v")).result, Ok(Reply::Bool(true)));
+    assert_eq!(cluster.ask(e, Op::Get).result, Ok(text("v")));
+}
+
+/// The owner runs the requests. This harness has no clock correction, so the other owners refuse the write's timestamp.
+#[test]
+fn a_lease_does_not_expire_by_the_owners_wall_clock() {
+    let (mut cluster, [a, .., e]) = five_nodes();
+    cluster.write(e, "k", set("v"));
+    cluster.ahead_ms = Some((a, 60_000));
+    let read = cluster.ask(e, Op::Get);
+    assert_eq!((read.result, read.receipt.coordinator), (Ok(text("v")), Some(cluster.id(a))));
+    assert_eq!(cluster.ask(e, set("w")).result, Err(RequestError::ClockAhead { bound_ms: 500 }));
 }
 
 #[test]
 fn exactly_one_client_starts_each_window_of_a_rate_limiter() {
     for addition in [increment(), hash_increment(), add("m"), hash_set()] {
-        let mut network = Cluster::requests_only();
-        network.orders_additions = true;
+        let mut network = Cluster::scripted();
         network.finish(0, addition.clone(), None).unwrap();
         // More windows than a bounded probe has rows.
         for window in 0..80 {
             assert_eq!(network.finish(1, expire_at(network.now.wall_ms + 200), None), Ok(Reply::Bool(true)));
-            network.advance_ms(300);
+            network.skip_ms(300);
             assert_eq!(network.finish(2, Op::Exists, None), Ok(Reply::Bool(false)), "{addition:?}, window {window}");
-            let tickets = [2, 1, 0].map(|at| network.start(at, Level::Quorum, addition.clone()));
-            network.deliver(|_| true);
-            let firsts = tickets.into_iter().filter(|ticket| network.answer(*ticket) == Ok(Reply::Integer(1)));
+            let tickets = [2, 1, 0].map(|at| network.post_op(at, addition.clone()));
+            network.deliver_all();
+            let firsts = tickets.into_iter().filter(|ticket| network.result(*ticket) == Ok(Reply::Integer(1)));
             assert_eq!(firsts.count(), 1, "{addition:?}, window {window}");
         }
     }
@@ -103,23 +110,23 @@ fn exactly_one_client_starts_each_window_of_a_rate_limiter() {
 #[test]
 fn a_strict_read_fails_rather_than_count_an_owner_that_lost_its_data() {
     let (mut cluster, [a, b, c, ..]) = five_nodes();
-    cluster.run(a, set("old")).result.unwrap();
+    cluster.ask(a, set("old")).result.unwrap();
     cluster.lagging = Some(c);
-    cluster.run_with(a, strict(), set("new")).result.unwrap();
+    cluster.ask_with(a, strict(), set("new")).result.unwrap();
     cluster.wipe(a);
     cluster.cut_off(&[a, c]);
 
     for node in [a, c] {
-        let error = cluster.run_with(node, strict(), Op::Get).result.unwrap_err();
+        let error = cluster.ask_with(node, strict(), Op::Get).result.unwrap_err();
         assert!(matches!(error, RequestError::Unavailable { .. }), "{error:?}");
         assert!(error.to_string().contains("still catching up"), "{error}");
-        assert!(cluster.run_with(node, strict(), Op::Delete).result.is_err());
-        assert_eq!(degraded(cluster.run(node, Op::Get)), text("old"));
+        assert!(cluster.ask_with(node, strict(), Op::Delete).result.is_err());
+        assert_eq!(degraded(cluster.ask(node, Op::Get)), text("old"));
     }
 
-    cluster.heal();
+    cluster.reconnect();
     for node in [a, b, c] {
-        let response = cluster.run_with(node, strict(), Op::Get);
+        let response = cluster.ask_with(node, strict(), Op::Get);
         assert!(!response.receipt.is_degraded(), "{response:?}");
         assert_eq!(response.result, Ok(text("new")));
     }
@@ -128,11 +135,11 @@ fn a_strict_read_fails_rather_than_count_an_owner_that_lost_its_data() {
 #[test]
 fn a_strict_read_succeeds_if_every_owner_replies() {
     let (mut cluster, [a, b, c, ..]) = five_nodes();
-    cluster.run(a, set("v")).result.unwrap();
+    cluster.ask(a, set("v")).result.unwrap();
     cluster.lagging = Some(a);
     cluster.wipe(a);
     for node in [a, b, c] {
-        let response = cluster.run_with(node, Consistency { read: Level::All, ..strict() }, Op::Get);
+        let response = cluster.ask_with(node, Consistency { read: Level::All, ..strict() }, Op::Get);
         assert_eq!((response.receipt.owners(), response.result), (3, Ok(text("v"))));
     }
 }
@@ -147,12 +154,12 @@ fn one_owner_and_a_fallback_node_serve_every_request() {
         }
         cluster.unreachable = vec![a, b];
         for node in [c, d, e] {
-            assert_eq!(degraded(cluster.run(node, Op::SetMembers)), members(&[]));
-            let op_id = OpId::new(cluster.now.wall_ms, [node.0 as u8; 10]);
-            assert_eq!(degraded(cluster.run_with_id(node, add("m"), op_id)), Reply::Integer(1));
-            assert_eq!(degraded(cluster.run(node, Op::SetMembers)), members(&["m"]));
-            assert_eq!(degraded(cluster.run(node, Op::Delete)), Reply::Bool(true));
-            assert!(cluster.run_with(node, strict(), Op::SetMembers).result.is_err());
+            assert_eq!(degraded(cluster.ask(node, Op::SetMembers)), members(&[]));
+            let op_id = OpId::new(cluster.now.wall_ms, [200 + node as u8; 10]);
+            assert_eq!(degraded(cluster.ask_with_id(node, add("m"), op_id)), Reply::Integer(1));
+            assert_eq!(degraded(cluster.ask(node, Op::SetMembers)), members(&["m"]));
+            assert_eq!(degraded(cluster.ask(node, Op::Delete)), Reply::Bool(true));
+            assert!(cluster.ask_with(node, strict(), Op::SetMembers).result.is_err());
         }
     }
 }
@@ -161,24 +168,24 @@ fn one_owner_and_a_fallback_node_serve_every_request() {
 fn fallback_nodes_alone_accept_writes_but_never_report_absence() {
     for is_detected in [true, false] {
         let (mut cluster, [a, b, c, d, e]) = five_nodes();
-        cluster.run(a, add("before")).result.unwrap();
+        cluster.ask(a, add("before")).result.unwrap();
         if is_detected {
             cluster.cut_off(&[d, e]);
         }
         cluster.unreachable = vec![a, b, c];
-        assert!(cluster.run(d, Op::SetMembers).result.is_err());
-        degraded(cluster.run_with_id(d, add("during"), OpId::new(cluster.now.wall_ms, [7; 10])));
+        assert!(cluster.ask(d, Op::SetMembers).result.is_err());
+        degraded(cluster.ask_with_id(d, add("during"), OpId::new(cluster.now.wall_ms, [7; 10])));
 
         let contains = |member: &'static str| Op::SetContains { members: vec![member.into()] };
-        assert_eq!(degraded(cluster.run(e, contains("during"))), Reply::Bools(vec![true]));
-        assert!(cluster.run(e, contains("before")).result.is_err());
-        assert!(cluster.run(e, Op::SetRemove { members: vec!["before".into()] }).result.is_err());
+        assert_eq!(degraded(cluster.ask(e, contains("during"))), Reply::Bools(vec![true]));
+        assert!(cluster.ask(e, contains("before")).result.is_err());
+        assert!(cluster.ask(e, Op::SetRemove { members: vec!["before".into()] }).result.is_err());
 
-        assert!(cluster.run(e, Op::Delete).result.is_err());
+        assert!(cluster.ask(e, Op::Delete).result.is_err());
 
-        cluster.heal();
-        cluster.advance(5);
-        assert_eq!(cluster.run_with(a, strict(), Op::SetMembers).result, Ok(members(&["before", "during"])));
+        cluster.reconnect();
+        cluster.pass(5);
+        assert_eq!(cluster.ask_with(a, strict(), Op::SetMembers).result, Ok(members(&["before", "during"])));
     }
 }
 
@@ -194,12 +201,9 @@ fn a_retry_of_an_applied_write_reaches_its_level_through_a_fallback_node() {
         let (mut cluster, [a, _, _, d, _]) = five_nodes();
         // The first attempt reaches only its coordinator, and fails.
         let op_id = OpId::new(cluster.now.wall_ms, [7; 10]);
-        cluster.unreachable = cluster.ids.iter().copied().filter(|node| *node != a).collect();
-        let mut first = cluster.submit_attempt(a, write.clone(), op_id, true);
-        while first.is_empty() {
-            first = cluster.tick();
-        }
-        assert!(first[0].result.is_err());
+        cluster.unreachable = cluster.all_but(a);
+        let first = cluster.post_attempt(a, write.clone(), op_id, true);
+        assert!(cluster.await_response(first).result.is_err());
 
         cluster.cut_off(&[a, d]);
         let retry = cluster.retry(a, write.clone(), op_id);
@@ -208,9 +212,9 @@ fn a_retry_of_an_applied_write_reaches_its_level_through_a_fallback_node() {
 
         // The acknowledged write survives the loss of the only owner that has it.
         cluster.wipe(a);
-        cluster.heal();
-        cluster.advance(10);
-        assert_eq!(cluster.run_with(d, strict(), read).result, Ok(expected), "{write:?}");
+        cluster.reconnect();
+        cluster.pass(10);
+        assert_eq!(cluster.ask_with(d, strict(), read).result, Ok(expected), "{write:?}");
     }
 }
 
@@ -223,36 +227,38 @@ fn a_fallback_node_stores_a_retry_that_was_partly_overwritten() {
     };
     let (mut cluster, [a, _, _, d, _]) = five_nodes();
     let (write, op_id) = (hash(&[("f1", "a"), ("f2", "b")]), OpId::new(cluster.now.wall_ms, [200; 10]));
-    cluster.unreachable = cluster.ids.iter().copied().filter(|node| *node != a).collect();
-    assert!(cluster.submit_attempt(a, write.clone(), op_id, true).is_empty());
-    cluster.advance(3);
+    cluster.unreachable = cluster.all_but(a);
+    let pending = cluster.post_attempt(a, write.clone(), op_id, true);
+    assert!(cluster.response(pending).is_none());
+    cluster.pass(3);
     cluster.cut_off(&[a, d]);
-    degraded(cluster.run(a, hash(&[("f2", "c")])));
+    degraded(cluster.ask(a, hash(&[("f2", "c")])));
     degraded(cluster.retry(a, write, op_id));
 
     cluster.wipe(a);
-    cluster.heal();
-    cluster.advance(10);
+    cluster.reconnect();
+    cluster.pass(10);
     let expected = Reply::Pairs(vec![("f1".into(), "a".into()), ("f2".into(), "c".into())]);
-    assert_eq!(cluster.run_with(d, strict(), Op::HashAll).result, Ok(expected));
+    assert_eq!(cluster.ask_with(d, strict(), Op::HashAll).result, Ok(expected));
 }
 
 #[test]
 fn a_write_whose_forward_was_unanswered_is_not_reported_as_not_applied() {
-    let mut network = Cluster::requests_only();
+    let mut network = Cluster::scripted();
     network.finish(0, set("a"), None).unwrap();
     let ticket = network.start(1, Level::Quorum, Op::Append { value: "b".into() });
-    network.deliver_except(|envelope| matches!(envelope.message.body, Body::ForwardReply { .. }));
-    assert_eq!(std::mem::take(&mut network.in_flight).len(), 1, "the first owner's reply is lost");
+    network.deliver_except(|envelope| {
+        envelope.message.response().is_some() || matches!(envelope.message.level(), Some(LevelBody::EarlyReply(_)))
+    });
+    assert!(!std::mem::take(&mut network.in_flight).is_empty(), "the first owner's reply is lost");
 
     // Node 1 coordinates the write itself, and reaches too few owners for the pre-read.
-    let alone = network.view.with_up(network.ids[1], true);
-    network.turn(1, Some(Input::View(Arc::new(alone))));
+    network.show_up(1, |node| node == 1);
     for _ in 0..30 {
-        network.advance_ms(50);
-        network.turn(1, None);
+        network.skip_ms(50);
+        network.deliver(1, None);
     }
-    let result = network.answer(ticket);
+    let result = network.result(ticket);
     assert!(matches!(result, Err(RequestError::Timeout { needed: 1, got: 0, mutation: true, .. })), "{result:?}");
     assert_eq!(network.finish(0, Op::Get, None), Ok(text("ab")));
 }

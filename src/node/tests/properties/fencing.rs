@@ -3,14 +3,14 @@
 
 use std::sync::Arc;
 
-use tidewater::data::id::{Partition, StoreId};
-use tidewater::data::op::Op;
-use tidewater::node::io::{Input, ShardOptions};
-use tidewater::ring::view::View;
-use tidewater::wire::message::{Answer, Body, Fence, PeerMessage, Question};
-
-use super::cluster::{Cluster, Envelope, Node, ids, layout};
 use super::ops::{add, set};
+use super::{Cluster, numbered};
+use crate::data::id::StoreId;
+use crate::data::op::Op;
+use crate::node::event::{Event, News};
+use crate::node::io::ShardOptions;
+use crate::ring::view::View;
+use crate::wire::message::{Answer, Body, Fence, Question};
 
 const HORIZON_S: u64 = 60;
 
@@ -18,7 +18,7 @@ struct Members {
     cluster: Cluster,
     stores: Vec<StoreId>,
     up: [bool; 3],
-    /// If true, log pages and full-sync pages are lost.
+    /// If true, the pages of logs, full syncs and snapshots are lost.
     pulls_wait: bool,
     /// Messages from this node are lost.
     mute: Option<usize>,
@@ -29,9 +29,7 @@ struct Members {
 impl Members {
     /// Starts three empty nodes and lets them bootstrap.
     fn new() -> Self {
-        let layout = layout(&["n1", "n2", "n3"], 3);
-        let mut cluster = Cluster::without_nodes(&layout);
-        cluster.ids = ids(&layout);
+        let cluster = Cluster { holds: |_| true, ..Cluster::with_layout(numbered(3, 3, 8)) };
         let stores = vec![StoreId(1), StoreId(2), StoreId(3)];
         let mut members = Self { cluster, stores, up: [true; 3], pulls_wait: false, mute: None, agreed: Vec::new() };
         (0..3).for_each(|at| members.start(at));
@@ -40,8 +38,10 @@ impl Members {
     }
 
     fn view(&self) -> View {
-        let view = View::with_liveness(self.cluster.view.layout.clone(), self.up.to_vec());
-        self.cluster.ids.iter().zip(&self.stores).fold(view, |view, (id, store)| view.with_store(*id, *store))
+        let mark = |view: View, at| {
+            view.with_up(self.cluster.id(at), self.up[at]).with_store(self.cluster.id(at), self.stores[at])
+        };
+        (0..3).fold(self.cluster.view.clone(), mark)
     }
 
     /// Starts a node with an empty store.
@@ -52,10 +52,10 @@ impl Members {
             op_id_window_ms: 10_000,
             collect_rest_us: 1_000_000,
             store: self.stores[at],
-            ..ShardOptions::new(self.cluster.ids[at])
+            ..ShardOptions::new(self.cluster.id(at))
         };
-        let node = Node::start(options, self.view(), self.cluster.ticket(), self.cluster.now);
-        self.cluster.nodes.insert(self.cluster.ids[at], node);
+        self.cluster.view = self.view();
+        self.cluster.nodes[at] = self.cluster.boot(options);
     }
 
     fn wipe(&mut self, at: usize) {
@@ -71,34 +71,40 @@ impl Members {
 
     /// Sends the current view to all nodes that are up.
     fn broadcast_view(&mut self) {
-        (0..3).rev().for_each(|at| self.deliver(at, Some(Input::View(Arc::new(self.view())))));
+        (0..3).rev().for_each(|at| self.deliver(at, Some(Event::News(News::View(Arc::new(self.view()))))));
     }
 
-    fn deliver(&mut self, at: usize, input: Option<Input>) {
+    fn deliver(&mut self, at: usize, event: Option<Event>) {
         if self.up[at] {
-            self.cluster.turn(at, input);
+            self.cluster.deliver(at, event);
         }
-        while let Some(Envelope { from, to, message }) = self.cluster.in_flight.pop() {
-            if let Body::Answered { answer: Answer::Away(away), .. } = &message.body {
+        self.settle();
+    }
+
+    /// Delivers or drops every message in flight, newest first.
+    fn settle(&mut self) {
+        while let Some(envelope) = self.cluster.in_flight.pop() {
+            if let Some(Body::Answered { answer: Answer::Away(away), .. }) = envelope.body() {
                 self.agreed.push(*away);
             }
-            let waits = self.pulls_wait && matches!(message.body, Body::PullReply { .. } | Body::SyncPage { .. });
-            if self.up[to] && self.mute != Some(from) && !waits {
-                self.cluster.turn(to, Some(Input::Message { from: self.cluster.ids[from], message }));
+            let is_page = envelope.message.is_page()
+                || matches!(envelope.body(), Some(Body::PullReply { .. } | Body::SyncPage { .. }));
+            if self.up[envelope.to] && self.mute != Some(envelope.from) && !(self.pulls_wait && is_page) {
+                self.cluster.deliver(envelope.to, self.cluster.arrival(envelope));
             }
         }
     }
 
     fn advance(&mut self, seconds: u64) {
         for _ in 0..seconds * 20 {
-            self.cluster.advance_ms(50);
+            self.cluster.skip_ms(50);
             (0..3).rev().for_each(|at| self.deliver(at, None));
         }
     }
 
     fn submit(&mut self, at: usize, op: Op) {
-        let (request, ticket) = (self.cluster.request("k", op), self.cluster.ticket());
-        self.deliver(at, Some(Input::Request { ticket, request, sole: false }));
+        self.cluster.post_op(at, op);
+        self.settle();
     }
 
     /// Creates a tombstone, waits longer than the maximum downtime, and returns the nodes that have fenced the given
@@ -107,17 +113,16 @@ impl Members {
         self.submit(0, set("v"));
         self.submit(0, Op::Delete);
         self.advance(HORIZON_S + 30);
-        let Cluster { nodes, ids, .. } = &self.cluster;
-        (0..3).filter(|at| nodes[&ids[*at]].shard.has_fenced(ids[away], self.stores[away])).collect()
+        (0..3).filter(|at| self.cluster.nodes[*at].1.has_fenced(self.cluster.id(away), self.stores[away])).collect()
     }
 
     /// Returns true if node `at` agrees to fence the other node.
     fn agrees(&mut self, at: usize, away: usize) -> bool {
-        let members = vec![Fence { node: self.cluster.ids[away], store: self.stores[away] }];
+        let members = vec![Fence { node: self.cluster.id(away), store: self.stores[away] }];
         let body = Body::Ask { number: 0, question: Question::Away { members } };
-        let message = PeerMessage { partition: Partition(0), body };
         self.agreed.clear();
-        self.deliver(at, Some(Input::Message { from: self.cluster.ids[0], message }));
+        self.cluster.inject(0, at, body);
+        self.settle();
         self.agreed[0]
     }
 }

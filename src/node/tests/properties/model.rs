@@ -1,10 +1,13 @@
 //! A sequential reference model of one key: at most one value, of one type, with at most one expiry time.
+//!
+//! `tests/properties` includes this file too, so it imports the data layer through its parent module.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use tidewater::data::decimal::Decimal;
-use tidewater::data::op::{Condition, DeadlineCondition, Kind, Op, Reply, RequestError, SetExpiry};
+
+use super::data::decimal::Decimal;
+use super::data::op::{Condition, DeadlineCondition, Kind, Op, Reply, RequestError, SetExpiry};
 
 /// No expiry.
 const NEVER: Option<u64> = None;
@@ -54,6 +57,16 @@ fn number(text: Option<&Bytes>, by: Decimal) -> Decimal {
 }
 
 impl Model {
+    /// Returns `op`, or a whole deletion if `op` would leave the key with two expiry times.
+    ///
+    /// `DeleteRest` ends a paged deletion. The entries that it leaves keep their TTL, but later ones do not inherit it.
+    pub fn with_one_expiry(&self, op: Op, wall_ms: u64) -> Op {
+        match (op, &self.held) {
+            (Op::DeleteRest, Some((Value::Set(_) | Value::Hash(_), Some(at_ms)))) if *at_ms > wall_ms => Op::Delete,
+            (op, _) => op,
+        }
+    }
+
     /// Applies an operation to the model and checks the store's reply. For a random pick, any valid choice passes. On a
     /// mismatch, returns the expected reply and a description.
     pub fn check(&mut self, op: &Op, wall_ms: u64, actual: &Outcome) -> Result<(), (Outcome, String)> {

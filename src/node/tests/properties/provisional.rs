@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tidewater::data::consistency::Level;
-use tidewater::data::decimal::Decimal;
-use tidewater::data::op::{Op, Reply};
 
-use super::cluster::Cluster;
-use super::ops::{add, expire_at, increment, members};
+use super::ops::{add, dice, expire_at, increment, members};
+use super::{Cluster, Envelope};
+use crate::data::consistency::Level;
+use crate::data::decimal::Decimal;
+use crate::data::op::{Op, Reply};
 
 /// Returns an addition to a counter, a set, a hash or a hash counter, for `kind` 0 to 3.
 fn put(kind: usize, name: &str) -> Op {
@@ -32,19 +32,33 @@ fn remove(kind: usize, name: &str) -> Op {
 
 /// Returns a cluster in which a value was written, given a 10-second TTL and deleted. Node 2 missed the deletion.
 fn deleted(before: Op) -> Cluster {
-    let mut net = Cluster::requests_only();
+    let mut net = Cluster::scripted();
     net.finish(0, before, None).unwrap();
     net.finish(0, expire_at(net.now.wall_ms + 10_000), None).unwrap();
     net.finish(0, Op::Delete, Some(2)).unwrap();
     net
 }
 
-/// Returns a seeded generator of random numbers below a given bound.
-fn dice(seed: u64) -> impl FnMut(usize) -> usize {
-    let mut random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 1;
-    move |bound| {
-        random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (random >> 33) as usize % bound
+impl Cluster {
+    /// Delivers the next message of a random link. Each link stays in FIFO order.
+    fn deliver_random(&mut self, below: &mut impl FnMut(usize) -> usize) {
+        if !self.in_flight.is_empty() {
+            let Envelope { from, to, .. } = self.in_flight[below(self.in_flight.len())];
+            let first = self.in_flight.iter().position(|envelope| (envelope.from, envelope.to) == (from, to)).unwrap();
+            self.deliver_at(first);
+        }
+    }
+
+    /// Like [`Self::deliver_random`], but four times out of five avoids the node `slow` if another message is in
+    /// flight.
+    fn deliver_random_with_slow(&mut self, slow: usize, below: &mut impl FnMut(usize) -> usize) {
+        let waits = std::mem::take(&mut self.in_flight);
+        let is_held = |envelope: &Envelope| envelope.to == slow;
+        let (held, free): (Vec<_>, Vec<_>) = waits.into_iter().partition(is_held);
+        let (now, later) = if free.is_empty() || below(5) == 0 { (held, free) } else { (free, held) };
+        self.in_flight = now;
+        self.deliver_random(below);
+        self.in_flight.extend(later);
     }
 }
 
@@ -64,12 +78,12 @@ fn concurrent_additions_after_a_deletion_do_not_inherit_its_expiry() {
     for (before, added, read, expected) in cases {
         let mut net = deleted(before);
         let tickets = added.map(|op| net.start(2, Level::Quorum, op));
-        net.deliver_except(|_| false);
+        net.deliver_all();
         for ticket in tickets {
-            assert!(net.answer(ticket).is_ok());
+            assert!(net.result(ticket).is_ok());
         }
         net.assert_reads_everywhere(&read, &expected);
-        net.advance_ms(20_000);
+        net.skip_ms(20_000);
         net.assert_reads_everywhere(&read, &expected);
     }
 }
@@ -78,31 +92,31 @@ fn concurrent_additions_after_a_deletion_do_not_inherit_its_expiry() {
 #[test]
 fn the_retry_of_an_expired_increment_counts_despite_later_increments() {
     for (is_deleted, again_first) in [(false, false), (false, true), (true, false), (true, true)] {
-        let mut net = Cluster::requests_only();
+        let mut net = Cluster::scripted();
         net.finish(2, increment(), None).unwrap();
         let ends_ms = net.now.wall_ms + if is_deleted { 10_000 } else { 1_000 };
         net.finish(1, expire_at(ends_ms), Some(2)).unwrap();
         if is_deleted {
             net.finish(1, Op::Delete, Some(2)).unwrap();
         }
-        net.advance_ms(2_000);
+        net.skip_ms(2_000);
         let (_, x) = net.attempt(2, "k", Level::Quorum, increment(), None);
         let after = net.start(2, Level::Quorum, increment());
-        net.advance_ms(150);
+        net.skip_ms(150);
         let late = if again_first { std::mem::take(&mut net.in_flight) } else { Vec::new() };
-        net.deliver_except(|_| false);
+        net.deliver_all();
         let (again, _) = net.attempt(1, "k", Level::Quorum, increment(), Some(x));
         net.deliver_between(1, 0);
         net.in_flight.extend(late);
-        net.deliver_except(|_| false);
-        assert!(net.answer(after).is_ok() && net.answer(again).is_ok());
+        net.deliver_all();
+        assert!(net.result(after).is_ok() && net.result(again).is_ok());
         let case = format!("deleted {is_deleted}, again first {again_first}");
         for _ in 0..2 {
             for at in 0..3 {
                 let actual = net.finish(at, Op::Get, None);
                 assert_eq!(actual, Ok(Reply::Value(Some("2".into()))), "{case}, at {at}");
             }
-            net.advance_ms(20_000);
+            net.skip_ms(20_000);
         }
     }
 }
@@ -115,7 +129,7 @@ fn additions_persist_or_expire_correctly_in_any_message_order() {
     for round in 0..2_000 {
         let kind = below(4);
         let is_deleted = below(3) > 0;
-        let mut net = Cluster::requests_only();
+        let mut net = Cluster::scripted();
         net.finish(below(3), put(kind, "a"), None).unwrap();
         let ends_ms = net.now.wall_ms + 10_000;
         let misses = below(3);
@@ -136,7 +150,7 @@ fn additions_persist_or_expire_correctly_in_any_message_order() {
             net.deliver_random(&mut below);
         }
         for ticket in tickets {
-            assert!(net.answer(ticket).is_ok(), "round {round}");
+            assert!(net.result(ticket).is_ok(), "round {round}");
         }
         for is_late in [false, true] {
             let live_count = if is_deleted {
@@ -156,7 +170,7 @@ fn additions_persist_or_expire_correctly_in_any_message_order() {
                 let case = format!("round {round}, kind {kind}, deleted {is_deleted}, late {is_late}, at {at}");
                 assert_eq!(actual.as_ref(), Ok(&expected), "{case}");
             }
-            net.advance_ms(20_000);
+            net.skip_ms(20_000);
         }
     }
 }
@@ -169,7 +183,7 @@ fn one_client_sees_single_node_behaviour() {
     for round in 0..2_000 {
         let mut below = dice(round);
         let (kind, slow) = (below(4), below(3));
-        let mut net = Cluster::requests_only();
+        let mut net = Cluster::scripted();
         let ends_ms = net.now.wall_ms + 1_000_000;
         let (mut live, mut will_end, mut history) = (BTreeMap::<String, i64>::new(), false, Vec::new());
         for _ in 0..3 + below(8) {
@@ -198,12 +212,12 @@ fn one_client_sees_single_node_behaviour() {
             let ticket = net.start(at, Level::Quorum, op);
             while net.response(ticket).is_none() {
                 if net.in_flight.is_empty() {
-                    net.advance_ms(10);
-                    (0..3).for_each(|at| net.turn(at, None));
+                    net.skip_ms(10);
+                    (0..3).for_each(|at| net.deliver(at, None));
                 }
                 net.deliver_random_with_slow(slow, &mut below);
             }
-            assert!(net.answer(ticket).is_ok(), "round {round}: {history:#?}");
+            assert!(net.result(ticket).is_ok(), "round {round}: {history:#?}");
             (0..below(3)).for_each(|_| net.deliver_random_with_slow(slow, &mut below));
         }
         while !net.in_flight.is_empty() {
@@ -223,7 +237,7 @@ fn one_client_sees_single_node_behaviour() {
             for at in 0..3 {
                 assert_eq!(net.finish(at, read.clone(), None).as_ref(), Ok(&expected), "round {round}: {history:#?}");
             }
-            net.advance_ms(2_000_000);
+            net.skip_ms(2_000_000);
         }
     }
 }
@@ -233,21 +247,21 @@ fn one_client_sees_single_node_behaviour() {
 #[test]
 fn an_addition_after_expire_expires_although_an_earlier_one_arrives_late() {
     for (kind, comes_last) in (0..4).flat_map(|kind| [(kind, false), (kind, true)]) {
-        let mut net = Cluster::requests_only();
+        let mut net = Cluster::scripted();
         let first = net.start(0, Level::Quorum, put(kind, "a"));
         net.deliver_except(|envelope| envelope.to == 2);
-        assert!(net.answer(first).is_ok());
+        assert!(net.result(first).is_ok());
         let late = std::mem::take(&mut net.in_flight);
         assert_eq!(net.finish(2, expire_at(net.now.wall_ms + 10_000), None), Ok(Reply::Bool(true)));
         if comes_last {
             assert!(net.finish(2, put(kind, "b"), None).is_ok());
         }
         net.in_flight.extend(late);
-        net.deliver_except(|_| false);
+        net.deliver_all();
         if !comes_last {
             assert!(net.finish(2, put(kind, "b"), None).is_ok());
         }
-        net.advance_ms(20_000);
+        net.skip_ms(20_000);
         net.assert_reads_everywhere(&Op::Exists, &Reply::Bool(false));
     }
 }
@@ -255,22 +269,22 @@ fn an_addition_after_expire_expires_although_an_earlier_one_arrives_late() {
 /// An addition that was applied but timed out is still a valid anchor for later additions.
 #[test]
 fn a_timed_out_addition_does_not_make_members_outlive_the_expiry() {
-    let mut net = Cluster::requests_only();
+    let mut net = Cluster::scripted();
     net.finish(0, add("x"), None).unwrap();
     net.finish(0, expire_at(net.now.wall_ms + 100_000), None).unwrap();
     let ticket = net.start(0, Level::All, add("a"));
     net.deliver_except(|envelope| envelope.from == 2);
     net.in_flight.clear();
     for _ in 0..30 {
-        net.advance_ms(1_000);
-        net.turn(0, None);
+        net.skip_ms(1_000);
+        net.deliver(0, None);
     }
-    assert!(net.answer(ticket).is_err());
+    assert!(net.result(ticket).is_err());
     net.in_flight.clear();
     net.finish(1, remove(1, "x"), None).unwrap();
     net.finish(0, add("b"), None).unwrap();
     net.assert_reads_everywhere(&Op::SetMembers, &members(&["a", "b"]));
-    net.advance_ms(200_000);
+    net.skip_ms(200_000);
     net.assert_reads_everywhere(&Op::SetMembers, &members(&[]));
 }
 
@@ -283,28 +297,28 @@ fn a_retry_does_not_acknowledge_a_misplaced_addition() {
         let (_, op_id) = net.attempt(2, "k", Level::Quorum, put(kind, "b"), None);
         net.deliver_except(|envelope| envelope.to == 2);
         net.in_flight.clear();
-        net.advance_ms(500);
+        net.skip_ms(500);
         let (again, _) = net.attempt(0, "k", Level::Quorum, put(kind, "b"), Some(op_id));
         net.deliver_between(0, 1);
-        assert!(net.answer(again).is_err(), "kind {kind}");
+        assert!(net.result(again).is_err(), "kind {kind}");
     }
 }
 
 /// Two in-flight increments must not hide from each other that the counter existed before, and has a newer expiry.
 #[test]
 fn in_flight_increments_do_not_outlive_an_extended_expiry() {
-    let mut net = Cluster::requests_only();
+    let mut net = Cluster::scripted();
     net.finish(1, increment(), None).unwrap();
     net.finish(0, expire_at(net.now.wall_ms + 10_000), None).unwrap();
     net.finish(0, expire_at(net.now.wall_ms + 12_000), Some(1)).unwrap();
     let tickets = [0, 0].map(|_| net.start(1, Level::All, increment()));
-    net.deliver(|envelope| envelope.from != 0 && envelope.to != 0);
-    net.deliver_except(|_| false);
+    net.deliver_if(|envelope| envelope.from != 0 && envelope.to != 0);
+    net.deliver_all();
     for ticket in tickets {
-        assert!(net.answer(ticket).is_ok());
+        assert!(net.result(ticket).is_ok());
     }
     net.assert_reads_everywhere(&Op::Get, &Reply::Value(Some("3".into())));
-    net.advance_ms(20_000);
+    net.skip_ms(20_000);
     net.assert_reads_everywhere(&Op::Exists, &Reply::Bool(false));
 }
 
@@ -313,38 +327,38 @@ fn in_flight_increments_do_not_outlive_an_extended_expiry() {
 fn a_retry_finds_a_relocated_addition() {
     let mut net = deleted(add("a"));
     let (first, op_id) = net.attempt(2, "k", Level::Quorum, add("b"), None);
-    net.deliver_except(|_| false);
-    assert!(net.answer(first).is_ok());
+    net.deliver_all();
+    assert!(net.result(first).is_ok());
     for at in 0..3 {
-        net.advance_ms(300);
+        net.skip_ms(300);
         let (again, _) = net.attempt(at, "k", Level::Quorum, add("b"), Some(op_id));
-        net.deliver_except(|_| false);
-        assert!(net.answer(again).is_ok(), "at {at}");
+        net.deliver_all();
+        assert!(net.result(again).is_ok(), "at {at}");
     }
-    net.advance_ms(20_000);
+    net.skip_ms(20_000);
     net.assert_reads_everywhere(&Op::SetMembers, &members(&["b"]));
 }
 
 /// The expiry must not share a dot with the deduplication write that its coordinator makes on seeing the other attempt.
 #[test]
 fn an_expiry_applies_to_a_deduplicated_increment() {
-    let mut net = Cluster::requests_only();
+    let mut net = Cluster::scripted();
     let (_, op_id) = net.attempt(0, "k", Level::Quorum, increment(), None);
     net.in_flight.clear();
-    net.advance_ms(300);
+    net.skip_ms(300);
     let (again, _) = net.attempt(1, "k", Level::Quorum, increment(), Some(op_id));
     for _ in 0..20 {
         net.deliver_between(1, 2);
         net.in_flight.clear();
-        net.advance_ms(50);
-        net.turn(1, None);
+        net.skip_ms(50);
+        net.deliver(1, None);
     }
-    assert!(net.answer(again).is_ok());
+    assert!(net.result(again).is_ok());
     let ticket = net.start(0, Level::Quorum, expire_at(net.now.wall_ms + 10_000));
-    net.deliver_except(|_| false);
-    assert_eq!(net.answer(ticket), Ok(Reply::Bool(true)));
+    net.deliver_all();
+    assert_eq!(net.result(ticket), Ok(Reply::Bool(true)));
     net.assert_reads_everywhere(&Op::Get, &Reply::Value(Some("1".into())));
-    net.advance_ms(20_000);
+    net.skip_ms(20_000);
     net.assert_reads_everywhere(&Op::Exists, &Reply::Bool(false));
 }
 
@@ -356,15 +370,15 @@ fn a_member_removed_during_a_stalled_pre_read_does_not_return() {
     net.deliver_except(|envelope| envelope.to == 0);
     let replies = std::mem::take(&mut net.in_flight);
     assert!(!replies.is_empty() && net.response(late).is_none());
-    net.advance_ms(400);
+    net.skip_ms(400);
     for (op, first_try) in [(add("m"), Some(op_id)), (remove(1, "m"), None)] {
         let (ticket, _) = net.attempt(1, "k", Level::Quorum, op, first_try);
         net.deliver_between(1, 2);
-        assert!(net.answer(ticket).is_ok());
+        assert!(net.result(ticket).is_ok());
     }
     let since = std::mem::replace(&mut net.in_flight, replies);
-    net.deliver_except(|_| false);
+    net.deliver_all();
     net.in_flight.extend(since);
-    net.deliver_except(|_| false);
+    net.deliver_all();
     net.assert_reads_everywhere(&Op::SetMembers, &members(&[]));
 }

@@ -1,4 +1,4 @@
-//! Replicas that missed writes catch up, and their missing data does no harm in the meantime.
+//! A node bounds and reports the hints and log entries that it keeps for its peers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use tidewater::data::clock::Hlc;
 use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::id::{Dot, Incarnation, Partition};
 use tidewater::data::mutation::{Delta, Mutation};
-use tidewater::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, SetExpiry};
+use tidewater::data::op::{Key, Request};
 use tidewater::node::io::{Input, ShardOptions};
 use tidewater::node::replica::Turn;
 use tidewater::node::shard::{Shard, run_turn};
@@ -17,118 +17,7 @@ use tidewater::ring::view::View;
 use tidewater::storage::{MemoryStore, Storage};
 use tidewater::wire::message::{Body, Kept, PeerMessage, Refusal, Role};
 
-use super::cluster::{Cluster, Node, START, ids, layout, placement, three_nodes};
-
-/// A log entry is sent with the current state of the rows that it touched, which can exceed the message limit.
-#[test]
-fn a_log_entry_too_large_for_a_message_arrives_by_full_sync() {
-    const MESSAGE_BYTES: usize = 20_000;
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids = ids(&layout);
-    let mut cluster = Cluster::with_messages_of(&layout, MESSAGE_BYTES);
-    let field = |number: usize| Bytes::from(format!("f{number}"));
-    let set = |number: usize, value: &'static [u8]| Op::HashSet {
-        fields: vec![(field(number), Bytes::from_static(value))],
-        absent_only: false,
-    };
-    for number in 0..60 {
-        assert_eq!(cluster.run(ids[0], set(number, b"before")).result, Ok(Reply::Integer(1)));
-    }
-    cluster.advance(3);
-    cluster.lagging = Some(ids[2]);
-    assert_eq!(cluster.run(ids[0], Op::Delete).result, Ok(Reply::Bool(true)));
-    for number in 0..60 {
-        assert_eq!(cluster.run(ids[0], set(number, &[b'x'; 1_000])).result, Ok(Reply::Integer(1)));
-    }
-    cluster.lagging = None;
-    cluster.advance(20);
-    assert_eq!(cluster.read(ids[2], Level::Count(1), Op::HashLength), Some(Reply::Integer(60)));
-    let actual = cluster.read(ids[2], Level::Count(1), Op::HashGet { fields: vec![field(7)] });
-    assert_eq!(actual, Some(Reply::Values(vec![Some(Bytes::from_static(&[b'x'; 1_000]))])));
-}
-
-fn set(value: &'static [u8], condition: Condition) -> Op {
-    Op::Set { value: Bytes::from_static(value), expiry: SetExpiry::Never, condition, old: false }
-}
-
-/// One owner missed a write and another has since lost its disk. A quorum of those two must not report the key absent.
-#[test]
-fn a_wiped_owner_does_not_count_toward_a_read_quorum() {
-    for (lacks, loses, holds) in [(0, 1, 2), (0, 2, 1), (1, 0, 2), (1, 2, 0), (2, 0, 1), (2, 1, 0)] {
-        for asked in [lacks, loses] {
-            let (mut cluster, ids) = three_nodes();
-            cluster.lagging = Some(ids[lacks]);
-            assert_eq!(cluster.run(ids[holds], set(b"v", Condition::Always)).result, Ok(Reply::Bool(true)));
-            cluster.lagging = None;
-            cluster.wipe(ids[loses]);
-            let actual = cluster.run(ids[asked], set(b"other", Condition::Absent)).result;
-            assert_eq!(actual, Ok(Reply::Bool(false)), "{lacks}, {loses}, {asked}");
-            assert_eq!(cluster.run(ids[asked], Op::Delete).result, Ok(Reply::Bool(true)));
-            // A bootstrapping replica still answers when no other owner is reachable.
-            cluster.wipe(ids[loses]);
-            cluster.cut_off(&[ids[loses]]);
-            assert_eq!(cluster.read(ids[loses], Level::Count(1), Op::Get), Some(Reply::Value(None)));
-            // Once it has caught up, it counts like any other owner.
-            cluster.heal();
-            cluster.advance(10);
-            cluster.run(ids[holds], set(b"new", Condition::Always));
-            cluster.unreachable = vec![ids[lacks], ids[holds]];
-            assert_eq!(cluster.read(ids[loses], Level::Count(1), Op::Get), Some(Reply::Value(Some("new".into()))));
-        }
-    }
-}
-
-/// The third owner is down. Its fallback node, which knows no expiry times, acknowledges first.
-#[test]
-fn a_value_acknowledged_by_a_fallback_node_does_not_inherit_the_old_expiry() {
-    let layout = layout(&["n1", "n2", "n3", "n4"], 3);
-    let (owners, _) = placement(&layout);
-    for (here, knows, away) in [(0, 1, 2), (1, 2, 0), (2, 0, 1), (0, 2, 1), (1, 0, 2), (2, 1, 0)] {
-        let mut cluster = Cluster::new(&layout);
-        cluster.run(owners[knows], set(b"old", Condition::Always));
-        cluster.advance(2);
-        cluster.lagging = Some(owners[here]);
-        let at_ms = Some(cluster.now.wall_ms + 30_000);
-        let ends = Op::SetDeadline { at_ms, condition: DeadlineCondition::Always };
-        assert_eq!(cluster.run(owners[knows], ends).result, Ok(Reply::Bool(true)));
-        cluster.lagging = None;
-        cluster.set_liveness(owners[here], owners[away], false);
-        cluster.run(owners[here], set(b"new", Condition::Always));
-        cluster.set_liveness(owners[here], owners[away], true);
-        cluster.advance(40);
-        for owner in &owners {
-            let actual = cluster.read(*owner, Level::Quorum, Op::Get);
-            assert_eq!(actual, Some(Reply::Value(Some("new".into()))), "{here}, {knows}, {away}");
-        }
-    }
-}
-
-/// No reachable node knows that the overwritten value has an expiry time.
-#[test]
-fn a_value_written_in_a_partition_does_not_inherit_the_old_expiry() {
-    let layout = layout(&["n1", "n2", "n3", "n4", "n5"], 3);
-    let (owners, others) = placement(&layout);
-    for cut_off in [[others[0], others[1]], [owners[2], others[0]]] {
-        let mut cluster = Cluster::new(&layout);
-        cluster.run(owners[0], set(b"old", Condition::Always));
-        cluster.advance(2);
-        if cut_off.contains(&owners[2]) {
-            cluster.lagging = Some(owners[2]);
-        }
-        let at_ms = Some(cluster.now.wall_ms + 30_000);
-        let ends = Op::SetDeadline { at_ms, condition: DeadlineCondition::Always };
-        assert_eq!(cluster.run(owners[0], ends).result, Ok(Reply::Bool(true)));
-        cluster.cut_off(&cut_off);
-        cluster.lagging = None;
-        assert_eq!(cluster.run(cut_off[0], set(b"new", Condition::Always)).result, Ok(Reply::Bool(true)));
-        cluster.heal();
-        cluster.advance(40);
-        for owner in &owners {
-            let actual = cluster.read(*owner, Level::Quorum, Op::Get);
-            assert_eq!(actual, Some(Reply::Value(Some("new".into()))), "{cut_off:?}");
-        }
-    }
-}
+use super::node::{Node, START, layout, set};
 
 /// Offloading must send a bounded amount per batch, and must also work when the intended owner is up but refuses
 /// writes, as with a full disk.
@@ -144,7 +33,7 @@ fn check_offloading(is_up: bool) {
     let layout = layout(&["n1", "n2", "n3", "n4", "n5"], 3);
     let layout = Arc::new(Layout { partitions: 64, ..Layout::clone(&layout) });
     let [here, away, other] = [0, 1, 2].map(|at| layout.members[at].id);
-    let all = View::new(layout.clone());
+    let all = View::at_latest_version(layout.clone());
     let view = layout.members.iter().fold(all, |view, of| view.with_up(of.id, is_up || of.id != away));
     let theirs = |partition: &Partition| view.is_owner(*partition, away) && !view.is_owner(*partition, here);
     let partitions: Vec<Partition> = (0..layout.partitions).map(Partition).filter(theirs).collect();
@@ -208,13 +97,13 @@ fn check_offloading(is_up: bool) {
 fn the_lag_of_a_peer_that_has_not_reported_is_unknown() {
     let layout = layout(&["n1", "n2"], 2);
     let me = layout.members[0].id;
-    let (store, view) = (MemoryStore::default(), Arc::new(View::new(layout.clone()).with_up(me, true)));
+    let (store, view) = (MemoryStore::default(), Arc::new(View::at_latest_version(layout.clone()).with_up(me, true)));
     let start = |incarnation| {
         let mut turn = Turn::new(&store as &dyn Storage);
         Shard::start(ShardOptions::new(me), view.clone(), Incarnation(incarnation), START, &mut turn).unwrap()
     };
     let one = Consistency { write: Level::Count(1), ..Consistency::default() };
-    let request = Request::new(Key::new(Bytes::from_static(b"k")), set(b"v", Condition::Always));
+    let request = Request::new(Key::new(Bytes::from_static(b"k")), set("v"));
     let request = Request { consistency: one, ..request };
     let input = Input::Request { ticket: 1, request, sole: true };
     let out = run_turn(&mut start(1), START, &store, [input]).unwrap();
@@ -231,13 +120,13 @@ fn the_log_is_bounded_when_a_live_owner_accepts_no_writes() {
     const LOG_ENTRIES_MAX: u64 = 10;
     let layout = layout(&["n1", "n2"], 2);
     let me = layout.members[0].id;
-    let (view, mut now) = (View::new(layout).all_up(), START);
+    let (view, mut now) = (View::at_latest_version(layout).all_up(), START);
     let options = ShardOptions { log_entries_max: LOG_ENTRIES_MAX, ..ShardOptions::new(me) };
     let mut node = Node::start(options, view, 1, now);
     for (many, is_kept) in [(2 * LOG_ENTRIES_MAX, true), (2, false)] {
         for number in 0..many {
             let one = Consistency { write: Level::Count(1), ..Consistency::default() };
-            let request = Request::new(Key::new(format!("{number}")), set(b"v", Condition::Always));
+            let request = Request::new(Key::new(format!("{number}")), set("v"));
             let input = Input::Request { ticket: number, request: Request { consistency: one, ..request }, sole: true };
             node.turn(now, [input]);
         }

@@ -1,0 +1,53 @@
+//! One shard with an in-memory store, driven through the released `Input` and `Outbox`.
+
+use std::sync::Arc;
+
+use tidewater::data::clock::Now;
+use tidewater::data::id::{Incarnation, NodeId};
+use tidewater::data::op::{Condition, Op, SetExpiry};
+use tidewater::node::io::{Input, Outbox, ShardOptions};
+use tidewater::node::replica::Turn;
+use tidewater::node::shard::{Shard, run_turn};
+use tidewater::ring::layout::{Layout, Member};
+use tidewater::ring::view::View;
+use tidewater::storage::MemoryStore;
+
+/// The time at which every test starts.
+pub const START: Now = Now { wall_ms: 1_800_000_000_000, mono_us: 10_000_000 };
+
+pub struct Node {
+    pub shard: Shard,
+    pub store: MemoryStore,
+}
+
+impl Node {
+    /// Starts a node with an empty store. The node has not bootstrapped yet.
+    pub fn start(options: ShardOptions, view: View, incarnation: u64, now: Now) -> Self {
+        let store = MemoryStore::default();
+        let shard = Shard::start(options, Arc::new(view), Incarnation(incarnation), now, &mut Turn::new(&store));
+        Self { shard: shard.unwrap(), store }
+    }
+
+    /// Runs one batch. Without inputs, the node only runs its due timers.
+    pub fn turn(&mut self, now: Now, inputs: impl IntoIterator<Item = Input>) -> Outbox {
+        run_turn(&mut self.shard, now, &self.store, inputs).unwrap()
+    }
+}
+
+pub fn layout(names: &[&str], replicas: u8) -> Arc<Layout> {
+    let member = |name: &str| Member {
+        id: NodeId::from_name(name),
+        name: name.into(),
+        zone: "z".into(),
+        weight: 1,
+        quic: format!("{name}:1"),
+        resp: format!("{name}:2"),
+        http: format!("{name}:3"),
+    };
+    let members = names.iter().map(|name| member(name)).collect();
+    Arc::new(Layout { version: 1, parent: 0, replicas, partitions: 8, members })
+}
+
+pub fn set(value: &'static str) -> Op {
+    Op::Set { value: value.into(), expiry: SetExpiry::Never, condition: Condition::Always, old: false }
+}
