@@ -80,6 +80,7 @@ impl InFlightRequest {
             skips_digests: false,
             skip_local_apply: false,
             unanswered_forward: None,
+            inquiry: None,
             earlier: Earlier::None,
             breadth: Breadth::ReadLevel,
             uncounted: Vec::new(),

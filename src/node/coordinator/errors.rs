@@ -38,13 +38,18 @@ pub(crate) fn not_in_layout(view: &View, me: NodeId) -> RequestError {
     RequestError::OutOfService { node, why: format!("it is not a member of layout {}", view.layout.version) }
 }
 
+/// Returns true if a coordinator has found the request invalid, or invalid for the key's data, and has written nothing.
+pub(super) fn is_rejection(error: &RequestError) -> bool {
+    error.outcome() == Outcome::NotApplied && matches!(error.word(), "WRONGTYPE" | "ERR" | "BADCONTEXT" | "SIBLINGS")
+}
+
 /// Turns a "not applied" error into "outcome unknown" if an owner left the forwarded write unanswered, because that
 /// owner may have applied it.
 pub(super) fn in_doubt(view: &View, running: &InFlightRequest, error: RequestError) -> RequestError {
     match running.unanswered_forward {
         Some(node) if !running.needs.is_read() && error.outcome() == Outcome::NotApplied => {
             let name = view.name_of(node).to_string();
-            if matches!(error.word(), "WRONGTYPE" | "ERR" | "BADCONTEXT" | "SIBLINGS") {
+            if is_rejection(&error) {
                 return rejected_elsewhere(&name);
             }
             RequestError::Timeout { needed: 1, got: 0, missing: vec![name], mutation: true }

@@ -4,6 +4,7 @@ use super::admit::check_op_id;
 use super::confirm::bounds::holders;
 use super::errors::{in_doubt, is_from_busy_owner, removals_lost};
 use super::forwarding::has_leases;
+use super::forwarding::inquiry::Inquiry;
 use super::node_set::NodeSet;
 use super::request::{InFlightRequest, Stage};
 use super::retry::attempts::Earlier;
@@ -123,6 +124,8 @@ impl Coordinator {
 
     /// Records that `owner` may have run the request.
     pub(super) fn note_unanswered(&mut self, cx: &RequestContext, running: &mut InFlightRequest, owner: NodeId) {
+        // One owner's answer cannot settle two attempts.
+        running.inquiry.take_if(|it| running.unanswered_forward.is_some() && matches!(**it, Inquiry::Possible(_)));
         (running.unanswered_forward, running.earlier) = (Some(owner), Earlier::Unanswered);
         running.request.fresh = false;
         self.unanswered.record(owner, running, cx.now.mono_us);
@@ -287,6 +290,7 @@ impl Coordinator {
         if running.falls_back_on(&result) && proof.as_ref().is_none_or(|proof| proof.error.is_none()) {
             return self.restart_at_lower_level(cx, running);
         }
+        let Some(running) = self.pass_inquiry(cx, running, &result) else { return Ok(()) };
         if result.is_ok() {
             running.lower_level.mark(cx, &mut receipt);
         }

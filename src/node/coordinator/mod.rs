@@ -70,6 +70,7 @@ use crate::wire::message::{Body, PeerMessage, Ticket};
 pub(crate) use admit::{Attachment, check_op_id};
 use errors::in_doubt;
 pub(crate) use errors::{attempt_unknown, not_in_layout, rejected_elsewhere, removals_lost};
+use forwarding::inquiry::rules_out_write;
 use level_counts::LevelCounts;
 use request::{InFlightRequest, Stage};
 pub(crate) use unit::lock::{LOCK_TIMEOUT_US, waited_too_long};
@@ -369,9 +370,10 @@ impl Coordinator {
         self.release_key(cx, &mut running)?;
         self.units.note_finished(&mut running, cx.now.mono_us);
         self.leaning.end(running.partition, &running.provisional.dots);
+        let Some(mut running) = self.pass_inquiry(cx, running, &result) else { return Ok(()) };
         running.receipt.took_us = cx.now.mono_us.saturating_sub(running.started_us);
         running.receipt.missing = missing(cx.view, running.partition, &running.receipt.acks);
-        let result = result.map_err(|error| in_doubt(cx.view, &running, error));
+        let result = result.map_err(|error| in_doubt(cx.view, &running, running.held_rejection().unwrap_or(error)));
         if !running.notices.is_empty() && result.as_ref().err().is_none_or(|error| error.outcome() == Outcome::Unknown)
         {
             cx.out.notices.append(&mut running.notices);
@@ -382,11 +384,15 @@ impl Coordinator {
         if let Some(bounded) = running.bounded.take() {
             let proof = self.prove(cx, &running, *bounded, result.as_ref().err())?;
             let response = Response { result, receipt: running.receipt };
+            if proof.error.is_none() && response.result.as_ref().is_err_and(rules_out_write) {
+                self.forwards.keep_reply(running.origin, &response);
+            }
             self.push_proven(cx, running.origin, running.partition, response, proof);
             return Ok(());
         }
         let response = Response { result, receipt: running.receipt };
-        if running.unit.action.is_some() && running.lease != forwarding::lease::Lease::NONE {
+        let is_kept = running.unit.action.is_some() || response.result.as_ref().is_err_and(rules_out_write);
+        if is_kept && running.lease != forwarding::lease::Lease::NONE {
             self.forwards.keep_reply(running.origin, &response);
         }
         push_answer(cx.out, running.origin, running.partition, response);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::confirm::bounds::Bounded;
 use super::confirm::confirmation::{Confirmation, Confirmed};
 use super::forwarding::attempt::Attempt;
+use super::forwarding::inquiry::Inquiry;
 use super::forwarding::lease::Lease;
 use super::lower_level::LowerLevel;
 use super::node_set::{NodeMap, NodeSet};
@@ -69,6 +70,7 @@ pub struct InFlightRequest {
     pub skip_local_apply: bool,
     /// An owner that left this request unanswered after it was forwarded, and may still apply it.
     pub unanswered_forward: Option<NodeId>,
+    pub(super) inquiry: Option<Box<Inquiry>>,
     pub(super) earlier: Earlier,
     pub(super) breadth: Breadth,
     /// The owners that get the write, but whose acknowledgements do not count.

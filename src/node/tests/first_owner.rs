@@ -2,7 +2,7 @@
 
 use super::{Cluster, put};
 use crate::data::consistency::{Consistency, Level};
-use crate::data::op::{Op, Outcome, Reply, Request};
+use crate::data::op::{Op, Outcome, Reply, Request, RequestError};
 use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
 use crate::data::terms::Terms;
 
@@ -89,6 +89,45 @@ fn a_wrong_type_after_an_unanswered_forward_is_an_unknown_outcome() {
     assert_eq!(error.outcome(), Outcome::Unknown);
     assert!(error.to_string().contains("another node rejected the command"), "{error}");
     assert_eq!(run(0, Op::Exists), Ok(Reply::Bool(true)), "the first owner has applied the write");
+}
+
+#[test]
+fn a_rejection_reaches_the_client_once_the_silent_first_owner_answers() {
+    let (requests, replies) = ([(1, 0), (2, 0), (3, 0)], [(0, 1), (0, 2), (0, 3)]);
+    for (node, lost) in
+        [1, 2, 3].into_iter().flat_map(|node| [None, Some(requests), Some(replies)].map(|it| (node, it)))
+    {
+        let mut cluster = Cluster { remember: true, ..Cluster::of(&["z"; 4], 1) };
+        let first = cluster.request("k", Op::SetAdd { members: vec!["m".into()] }, Consistency::default());
+        cluster.call(node, first.clone(), Terms::default()).0.result.unwrap();
+        // A retried `COPY` sends such a write, and expects to hear that its ID is in use.
+        let other = Request { op: Op::SetRemove { members: Vec::new() }, fresh: false, timeout_us: 4_000_000, ..first };
+        match lost {
+            Some(links) => cluster.cut = links.into(),
+            None => cluster.stalled = Some((0, cluster.now.mono_us + 1_500_000)),
+        }
+        let ticket = cluster.submit(node, other, Terms::default());
+        (0..1_500).for_each(|_| cluster.tick(1));
+        assert!(cluster.count("forward_retries_total") > 0);
+        cluster.cut.clear();
+        assert_eq!(cluster.answer(ticket).0.result, Err(crate::node::replies::id_reused()), "{node} {lost:?}");
+    }
+}
+
+#[test]
+fn the_silent_first_owner_decides_whether_a_rejected_write_was_applied() {
+    for (lost, result) in [((0, 3), Ok(Reply::Integer(1))), ((3, 0), Err(RequestError::WrongType))] {
+        let cut = [(0, 1), (0, 2), (1, 0), (2, 0), lost].into();
+        let mut cluster = Cluster { cut, repairs: false, ..Cluster::of(&["z"; 4], 1) };
+        let text = cluster.request("k", put("text"), Consistency::ONE);
+        cluster.call(1, text, Terms::default()).0.result.unwrap();
+        let add = cluster.request("k", Op::SetAdd { members: vec!["m".into()] }, Consistency::ONE);
+        let ticket = cluster.submit(3, Request { timeout_us: 4_000_000, ..add }, Terms::default());
+        (0..1_000).for_each(|_| cluster.tick(1));
+        cluster.cut.remove(&lost);
+        assert_eq!(cluster.answer(ticket).0.result, result);
+        assert_eq!(cluster.key_rows(0) > 0, result.is_ok());
+    }
 }
 
 #[test]

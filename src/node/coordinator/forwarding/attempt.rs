@@ -2,7 +2,8 @@
 //!
 //! A sender starts no other attempt of a write before the lease has ended, unless the owner has replied or its process is dead.
 
-use super::lease::{LEASE_MAX_US, Lease, with_place};
+use super::inquiry::{Abandoned, Inquiry};
+use super::lease::{LEASE_MAX_US, Lease, is_leased, with_place};
 use super::reach::Reach;
 use super::{CHECK_US, Way};
 use crate::data::id::NodeId;
@@ -250,7 +251,9 @@ impl Coordinator {
         to: NodeId,
     ) -> Result<(), StoreError> {
         let (now_us, attempt, partition) = (cx.now.mono_us, running.attempt, running.partition);
-        if attempt.is_reply_lost {
+        if running.is_inquiring() {
+            return self.check_inquiry(cx, running);
+        } else if attempt.is_reply_lost {
             return self.retry_at_same_owner(cx, running, to);
         }
         self.peers.expect(to, partition, now_us);
@@ -278,6 +281,15 @@ impl Coordinator {
                 let free_us = running.attempt.lease_us + attempt.spread_us;
                 if now_us >= free_us {
                     cx.stats.add("forward_retries_total", 1);
+                    let is_plain_write = !running.needs.is_read() && running.unit.action.is_none();
+                    if is_plain_write
+                        && is_leased(ticket)
+                        && attempt.may_have_run()
+                        && running.unanswered_forward.is_none()
+                    {
+                        let abandoned = Abandoned { owner: to, ticket, original_us: attempt.original_us };
+                        running.inquiry = Some(Box::new(Inquiry::Possible(abandoned)));
+                    }
                     return self.forward_on(cx, running, attempt.may_have_run());
                 }
                 running.wake_us = running.wake_us.min(free_us);
@@ -369,6 +381,9 @@ impl Coordinator {
         response: &Response,
     ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
         self.contacts.replied_us.insert(from, cx.now.mono_us);
+        if running.is_inquiring() {
+            return self.take_inquiry_reply(cx, ticket, running, &response.result);
+        }
         let seeks_first_owner = running.attempt.is_bound() && running.lock_id().is_none();
         let attempt = &mut running.attempt;
         match &response.result {
@@ -414,7 +429,9 @@ impl Coordinator {
         ticket: Ticket,
     ) -> Result<(), StoreError> {
         let Some(mut running) = self.unpark_forwarded(way.peer, ticket) else { return Ok(()) };
-        if way.is_relayed() {
+        if running.is_inquiring() {
+            return self.retry_after_inquiry(cx, running, way.peer);
+        } else if way.is_relayed() {
             return self.retry_at_same_owner(cx, running, way.peer);
         }
         running.attempt.is_reply_lost = true;
@@ -449,7 +466,7 @@ impl Coordinator {
     }
 }
 
-fn send_relayed(
+pub(super) fn send_relayed(
     cx: &mut RequestContext,
     running: &InFlightRequest,
     (way, ticket): (Way, Ticket),

@@ -17,7 +17,7 @@ use crate::wire::message::{Body, Ticket};
 
 /// The number of forwarded requests, and also of copies, that each shard remembers.
 const REMEMBERED_MAX: usize = 8_192;
-/// The number of replies to transactions and scripts that each shard keeps. No retry could find those by an operation ID.
+/// The number of rejections and replies to units that each shard keeps. No retry could find those by an operation ID.
 const REPLIES_MAX: usize = 1_024;
 /// The size of the largest encoded reply that is kept, such as a bundle's verdict.
 const ENCODED_BYTES_MAX: usize = 4 << 10;
@@ -70,7 +70,7 @@ impl ForwardDedup {
         self.relays.range((node, 0)..=(node, Ticket::MAX)).next().is_some()
     }
 
-    /// Keeps the reply to a step of a unit, for a copy that may follow.
+    /// Keeps a rejection or the reply to a step of a unit, for a copy that may follow.
     pub fn keep_reply(&mut self, origin: Origin, response: &Response) {
         let Origin::Peer { node, ticket } = origin else { return };
         let fits = |reply: &Reply| match reply {

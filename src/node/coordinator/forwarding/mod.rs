@@ -5,6 +5,7 @@
 //! | `attempt` | sender | sends a request, renews its lease, and decides when to leave the owner |
 //! | `clocks` | sender | reads the peers' clocks, on which it states the leases |
 //! | `reach` | sender | looks for a relay to a silent first owner, and decides on the takeover |
+//! | `inquiry` | sender | asks a silent owner for the outcome of a write that the next coordinator has rejected |
 //! | `lease` | owner | knows until when each sender waits |
 //! | `copies` | owner | runs a request once although it arrives on two paths, and answers on both |
 
@@ -12,6 +13,7 @@ pub(super) mod attempt;
 mod client;
 pub(super) mod clocks;
 pub(super) mod copies;
+pub(super) mod inquiry;
 pub(super) mod lease;
 pub(super) mod reach;
 

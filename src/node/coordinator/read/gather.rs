@@ -42,6 +42,9 @@ impl Coordinator {
         cx: &mut RequestContext,
         running: Box<InFlightRequest>,
     ) -> Result<(), StoreError> {
+        if let Some(rejection) = running.held_rejection() {
+            return self.finish(cx, running, Err(rejection));
+        }
         if is_outsider(cx, running.partition) {
             let missing = cx.view.circle(running.partition).map(|node| cx.view.name_of(node).to_owned()).collect();
             return self.finish(cx, running, Err(RequestError::Unavailable { needed: 1, reachable: 0, missing }));

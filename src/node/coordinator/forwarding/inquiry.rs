@@ -1,0 +1,138 @@
+//! Asks an owner what became of an unanswered write, after the next coordinator has rejected that write.
+//!
+//! For example, n1 stalls with a forwarded `SADD`, and n2 takes over and finds a string. `WRONGTYPE` would be a wrong answer if
+//! n1 has applied the write. The sender therefore awaits n1 again under the first ticket, and sends it a copy that cannot run.
+//! The outcome stays unknown only if n1 is down, or is silent until the deadline.
+
+use super::attempt::send_relayed;
+use super::reach::Reach;
+use super::{CHECK_US, Way};
+use crate::data::id::NodeId;
+use crate::data::op::{Reply, RequestError};
+use crate::node::coordinator::errors::is_rejection;
+use crate::node::coordinator::node_set::NodeSet;
+use crate::node::coordinator::request::{InFlightRequest, Stage};
+use crate::node::coordinator::{Coordinator, RequestContext};
+use crate::storage::StoreError;
+use crate::wire::message::Ticket;
+
+/// The only attempt of a write whose outcome is unknown. Its lease has ended.
+#[derive(Clone, Copy)]
+pub(in crate::node::coordinator) struct Abandoned {
+    pub owner: NodeId,
+    pub ticket: Ticket,
+    /// The time of the attempt's first send, on the owner's clock.
+    pub original_us: u64,
+}
+
+pub(in crate::node::coordinator) enum Inquiry {
+    /// No coordinator has rejected the write so far.
+    Possible(Abandoned),
+    /// The request awaits the attempt's reply, and sends its next copy at `copy_us`.
+    Open { attempt: Abandoned, rejection: RequestError, copy_us: u64 },
+    /// The attempt's reply is lost, so the request runs at its owner again, which finds an applied write by its operation ID.
+    Retried { rejection: RequestError },
+}
+
+impl InFlightRequest {
+    pub(in crate::node::coordinator) fn is_inquiring(&self) -> bool {
+        matches!(self.inquiry.as_deref(), Some(Inquiry::Open { .. }))
+    }
+
+    /// Returns the rejection that an inquiry holds back. This node must not coordinate such a request again.
+    #[inline]
+    pub(in crate::node::coordinator) fn held_rejection(&self) -> Option<RequestError> {
+        match self.inquiry.as_deref()? {
+            Inquiry::Open { rejection, .. } | Inquiry::Retried { rejection } => Some(rejection.clone()),
+            Inquiry::Possible(_) => None,
+        }
+    }
+}
+
+impl Coordinator {
+    /// Returns the request if `result` may end it. Otherwise opens an inquiry.
+    #[inline]
+    pub(in crate::node::coordinator) fn pass_inquiry(
+        &mut self,
+        cx: &RequestContext,
+        mut running: Box<InFlightRequest>,
+        result: &Result<Reply, RequestError>,
+    ) -> Option<Box<InFlightRequest>> {
+        match (running.inquiry.as_deref(), result) {
+            (Some(&Inquiry::Possible(attempt)), Err(error)) if is_rejection(error) => {
+                running.inquiry = Some(Box::new(Inquiry::Open { attempt, rejection: error.clone(), copy_us: 0 }));
+                running.stage = Stage::Forwarded { to: attempt.owner, tried: NodeSet::default() };
+                running.wake_us = cx.now.mono_us;
+                running.forgo_lower_level();
+                self.park(attempt.ticket, running);
+                None
+            }
+            _ => Some(running),
+        }
+    }
+
+    /// Sends a copy if one is due and the owner can be reached, or ends an inquiry that can get no answer.
+    pub(super) fn check_inquiry(
+        &mut self,
+        cx: &mut RequestContext,
+        mut running: Box<InFlightRequest>,
+    ) -> Result<(), StoreError> {
+        let (now_us, partition, left_us) = (cx.now.mono_us, running.partition, running.remaining_us(cx));
+        let Some(Inquiry::Open { attempt, rejection, copy_us }) = running.inquiry.as_deref_mut() else {
+            unreachable!("the caller has checked that the inquiry is open")
+        };
+        let Abandoned { owner, ticket, original_us } = *attempt;
+        if running.cancelled || !cx.view.is_up(owner) || self.contacts.is_dead(owner) {
+            let rejection = rejection.clone();
+            return self.finish(cx, running, Err(rejection));
+        }
+        self.peers.expect(owner, partition, now_us);
+        if let Reach::Through(hop) = self.reach(cx, owner)
+            && now_us >= *copy_us
+        {
+            *copy_us = now_us + self.attempt_us(owner, left_us);
+            send_relayed(cx, &running, (Way { peer: owner, hop, partition }, ticket), 0, Some(original_us));
+        }
+        running.wake_us = running.deadline_us.min(now_us + CHECK_US);
+        self.park(ticket, running);
+        Ok(())
+    }
+
+    /// Handles the owner's reply during an inquiry. Returns the request if that reply goes to the client.
+    pub(super) fn take_inquiry_reply(
+        &mut self,
+        cx: &mut RequestContext,
+        ticket: Ticket,
+        mut running: Box<InFlightRequest>,
+        result: &Result<Reply, RequestError>,
+    ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
+        // The owner's lane may have refused only the copy.
+        if result.as_ref().is_err_and(|error| !rules_out_write(error)) {
+            self.park(ticket, running);
+            return Ok(None);
+        }
+        let rejection = running.held_rejection().filter(|_| *result == Err(RequestError::lease_ended()));
+        (running.inquiry, running.unanswered_forward) = (None, None);
+        match rejection {
+            Some(rejection) => self.finish(cx, running, Err(rejection)).map(|()| None),
+            None => Ok(Some(running)),
+        }
+    }
+
+    /// Continues an inquiry whose owner no longer has the reply.
+    pub(super) fn retry_after_inquiry(
+        &mut self,
+        cx: &mut RequestContext,
+        mut running: Box<InFlightRequest>,
+        owner: NodeId,
+    ) -> Result<(), StoreError> {
+        running.inquiry = running.held_rejection().map(|rejection| Box::new(Inquiry::Retried { rejection }));
+        self.forward(cx, running, owner, NodeSet::default())
+    }
+}
+
+/// Returns true if this reply shows that no copy of an attempt has written anything, or ever will. The owner keeps such
+/// replies, because no retry could find them by an operation ID.
+pub(in crate::node::coordinator) fn rules_out_write(error: &RequestError) -> bool {
+    is_rejection(error) || *error == RequestError::lease_ended()
+}
