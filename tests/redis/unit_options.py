@@ -237,7 +237,9 @@ def levels():
 
     succeeds(READS, "READ all", lambda run: run.receipt["needed"] == 3)
     succeeds(WRITES, "READ all WRITE all DURABLE all", is_durable)
-    for option in ["WRITE all", "DURABLE one", "ZONES 2", "SERIAL yes", "MAXAGE 5", "SESSION new"]:
+    for option in ["WRITE all", "DURABLE one", "ZONES 2"]:
+        succeeds(OTHER_EFFECTS, option, lambda run: True, ["alone"])
+    for option in ["SERIAL yes", "MAXAGE 5", "SESSION new"]:
         fails(OTHER_EFFECTS, option, "does not apply", ["alone"])
 
 
@@ -264,7 +266,7 @@ def retries():
 
     check(prepare(WRITES, PLACES.keys() - {"eval"}), "TW.ID", takes_effect_once)
     check(prepare(["INCR @new"], ["eval"]), "TW.ID", takes_effect_once)
-    check(prepare(OTHER_EFFECTS, ["alone", "multi", "exec"]), "TW.ID", lambda run: run.has_failed("does not apply"))
+    check(prepare(OTHER_EFFECTS, ["alone", "multi", "exec"]), "TW.ID", lambda run: not run.has_failed())
     for serial in ["auto", "yes"]:
         client, key = Client(N2), f"once:{new_id()}"
         lines = [f"TW.WITH SERIAL {serial} -- TW.ID {new_id()} -- MULTI", f"DEL {key}", *[f"RPUSH {key} a"] * 2, "EXEC"]

@@ -19,7 +19,7 @@ use crate::api::resp::protocol::outcome::ErrorReply;
 use crate::api::resp::protocol::parser::{self, Oversize};
 use crate::api::resp::stream;
 use crate::api::resp::task::Task;
-use crate::data::choices::{Choice, Choices};
+use crate::data::choices::Choices;
 use crate::data::consistency::Consistency;
 use crate::data::op::RequestError;
 
@@ -89,28 +89,7 @@ impl Resolved {
         }
         let timeout_us = self.own_timeout_us().unwrap_or(outer.timeout_us);
         self.terms = RequestOptions { consistency, timeout_us, op_id: self.terms.op_id.or(outer.op_id) };
-        self.check_write_options()
-    }
-
-    /// Refuses the options for writes if the command changes something other than keys, which no owner stores.
-    fn check_write_options(&self) -> Result<(), Refusal> {
-        let has_subcommand =
-            |names: [&str; 2]| self.arguments().get(1).is_some_and(|word| names.iter().any(|name| is(word, name)));
-        let has_other_effect = match self.name() {
-            "publish" | "spublish" => true,
-            "script" => has_subcommand(["LOAD", "FLUSH"]),
-            "acl" => has_subcommand(["SETUSER", "DELUSER"]),
-            _ => false,
-        };
-        let option = match self.own {
-            _ if !has_other_effect => return Ok(()),
-            _ if self.terms.op_id.is_some() => "TW.ID",
-            Choices { write: Some(_), .. } => "WRITE",
-            Choices { durable: Choice::On(_), .. } => "DURABLE",
-            Choices { zones: Some(2..), .. } => "ZONES",
-            _ => return Ok(()),
-        };
-        Err(format!("ERR {option} does not apply to {}, which writes no key", self.name().to_ascii_uppercase()).into())
+        Ok(())
     }
 
     /// Returns true if the command gives an option that its requests carry in their terms.
@@ -178,7 +157,6 @@ impl Resolved {
     /// Makes the checks that need no plan: the user's rights to the command, its options, and the size of its arguments.
     pub(super) fn check(&self, session: &Session, server: &Server) -> Result<(), ErrorReply> {
         access::check_queued(self.command, self.arguments(), &session.client)?;
-        self.check_write_options()?;
         self.oversize.map_or(Ok(()), |oversize| Err(too_large(oversize, self.offset, self.command, server).into()))
     }
 
@@ -292,7 +270,6 @@ fn plan(
     let Resolved { command, place, ref arguments, offset, terms, oversize, .. } = *resolved;
     session.client.command.store(place, Ordering::Relaxed);
     let restricted = access::check_command(command, &arguments[offset..], session, server)?;
-    resolved.check_write_options()?;
     if session.in_transaction && !command.has(commands::ENDS_MULTI) {
         return Err(transactions::refused().into());
     }

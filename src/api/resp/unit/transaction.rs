@@ -2,6 +2,8 @@
 //!
 //! A queued command takes each option from its own prefixes, or else from those of `EXEC`, of `MULTI`, or from its connection.
 
+use std::collections::BTreeMap;
+
 use super::confinement::may_compute_keys;
 use super::exec::Exec;
 use super::order::Order;
@@ -240,12 +242,23 @@ impl Transaction {
     /// Fails if a retry could compute a write from data that the transaction's other writes have changed. For example,
     /// `SUNIONSTORE a b` fails if `b` is a string, but after the transaction's `DEL b` its retry would delete `a`.
     fn check_repeatable(&self, steps: &[ReadyCommand]) -> Result<(), String> {
-        let writes = || self.queued.iter().zip(steps).filter(|(resolved, _)| resolved.may_write());
+        let commands = self.queued.iter().zip(steps);
+        let writes =
+            commands.filter(|(resolved, _)| resolved.may_write() && !matches!(resolved.name(), "publish" | "spublish"));
+        // `COPY` can write to another database, so only the keys' names count. A flush names no key, and writes all.
+        let has_flush = writes.clone().any(|(_, step)| step.keys.is_empty());
+        let mut writers = BTreeMap::<&[u8], usize>::new();
+        writes.clone().flat_map(|(_, step)| &step.keys).for_each(|key| *writers.entry(&key.bytes).or_default() += 1);
+        let is_shared = |step: &ReadyCommand| {
+            let own = |name: &[u8]| step.keys.iter().filter(|key| key.bytes == name).count();
+            has_flush
+                || step.keys.iter().any(|key| writers[&key.bytes[..]] > 1 && writers[&key.bytes[..]] > own(&key.bytes))
+        };
         let is_computed =
             |work: &Work| matches!(work, Work::Plan(plan) | Work::Isolated(plan, _) if computes_writes(plan));
-        match writes().find(|(_, step)| is_computed(&step.work)) {
-            Some((resolved, _)) if writes().count() > 1 => Err(format!(
-                "ERR {} cannot share an operation ID with other writes: a retry would read its keys again after them",
+        match writes.clone().find(|(_, step)| is_computed(&step.work) && is_shared(step)) {
+            Some((resolved, _)) => Err(format!(
+                "ERR {} cannot share an operation ID with other writes to its keys: a retry would read them again afterwards",
                 resolved.name().to_ascii_uppercase()
             )),
             _ => Ok(()),
