@@ -98,6 +98,7 @@ pub fn main() -> ExitCode {
         Some((name, _)) if ListVerb::has_subcommand(name) => {
             wait(lists::run(parsed(&matches), database(), TermsArgs::of(&matches)))
         }
+        Some(("status", args)) => wait(status::run_as_given(parsed(args), args.get_one("wait").copied())),
         Some(("keys", args)) => wait(key_list::run(parsed(args), database())),
         Some(("changes", args)) => wait(changes::run(parsed(args), database())),
         Some(("user", args)) => wait(users::run(parsed(args))),
@@ -172,7 +173,7 @@ fn run(verb: Verb, matches: &ArgMatches) -> Result<ExitCode, CliError> {
             let namespace = args::database::of(matches).unwrap_or_default();
             wait(keys::run_in(&verb, verb.request(), namespace, TermsArgs::of(matches)))
         }
-        Verb::Status(args) => wait(status::run_as_given(args, status::MissingCopies::of(matches))),
+        Verb::Status(args) => wait(status::run(args)),
         Verb::Scrub(args) => wait(scrub::run_as_given(args)),
         Verb::Faults(args) => wait(faults::run_at(&args, args.verb.connect())),
         Verb::Import(args) => match (import_redis::url_of(matches), args::database::of(matches)) {

@@ -281,9 +281,29 @@ pub struct ScrubArgs {
 pub enum StatusWait {
     /// Every node replies and is healthy
     Up,
-    /// Every node is up, and all owners have every write from before the command (in-sync: and no copy is missing)
+    /// Every node is up, and all owners have every write from before the command
     #[value(alias = "in-sync")]
     Level,
+}
+
+/// The states of `status --wait` on the command line. The released [`StatusWait`] cannot gain a variant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum AwaitedState {
+    /// Every node replies and is healthy
+    Up,
+    /// Every node is up, and all owners have every write from before the command
+    InSync,
+    /// Like in-sync, but the exit code is 0 even if the cluster has fewer members than replicas
+    Level,
+}
+
+impl From<StatusWait> for AwaitedState {
+    fn from(state: StatusWait) -> Self {
+        match state {
+            StatusWait::Up => Self::Up,
+            StatusWait::Level => Self::Level,
+        }
+    }
 }
 
 /// `tidewater import PATH...`
@@ -388,6 +408,9 @@ pub(super) fn command() -> Command {
     let command = command.subcommand(users::command()).subcommand(doctor::command()).subcommand(man_pages::command());
     overview::with_groups(command)
         .mut_subcommand("import", |import| super::import_redis::add_flag(import.arg(format)))
+        .mut_subcommand("status", |status| {
+            status.mut_arg("wait", |wait| wait.value_parser(clap::value_parser!(AwaitedState)))
+        })
         .mut_subcommand("sim", |command| command.args([sim::swarm_flag(), sim::redis_flag(), sim::nodes_option()]))
         .mut_subcommand("dev", |dev| {
             backup::DevRestore::add_flags(start::Resize::add_flags(dev)).arg(start::dev_set_flag())

@@ -13,13 +13,12 @@ mod versions;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::ArgMatches;
 use tokio::time::Instant;
 
 pub(super) use self::serial::SerialObstacle;
 pub use self::text::held_by;
 pub(super) use self::versions::Versions;
-use super::args::{ConnectArgs, StatusArgs, StatusWait};
+use super::args::{AwaitedState, ConnectArgs, StatusArgs};
 use super::{CliError, connect, emit, exit_code, render};
 use crate::admin::ClusterStatus;
 #[doc(hidden)]
@@ -38,54 +37,38 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// `--wait` names the members that do not answer once it has waited this long. They may merely be starting.
 const QUIET_WAIT: Duration = Duration::from_secs(2);
 
-/// Whether a cluster with fewer members than replicas fails the command.
-#[derive(Clone, Copy)]
-pub(super) enum MissingCopies {
-    Fail,
-    /// A script waits for the remaining owners after an eviction, before it adds the nodes that restore the copies.
-    Accepted,
-}
-
-impl MissingCopies {
-    /// Tells `--wait level` from `--wait in-sync`, for which the released [`StatusWait`] has one variant.
-    pub(super) fn of(matches: &ArgMatches) -> Self {
-        let states = matches.subcommand_matches("status").and_then(|status| status.get_raw("wait"));
-        if states.is_some_and(|mut states| states.any(|state| state == "level")) { Self::Accepted } else { Self::Fail }
-    }
-}
-
 /// Prints the cluster's status. With `--wait`, first polls until the cluster reaches the requested state.
 pub async fn run(args: StatusArgs) -> Result<ExitCode, CliError> {
-    let missing = if args.wait == Some(StatusWait::Level) { MissingCopies::Accepted } else { MissingCopies::Fail };
-    run_as_given(StatusArgs { connect: connect::discovered(&args.connect), ..args }, missing).await
+    run_as_given(connect::discovered(&args.connect), args.wait.map(AwaitedState::from)).await
 }
 
 /// Like [`run`], with the seeds as given.
-pub(super) async fn run_as_given(args: StatusArgs, missing: MissingCopies) -> Result<ExitCode, CliError> {
-    let (client, cluster, versions) = match args.wait {
+pub(super) async fn run_as_given(args: ConnectArgs, awaited: Option<AwaitedState>) -> Result<ExitCode, CliError> {
+    let (client, cluster, versions) = match awaited {
         None => {
-            let client = connect::to_seeds(&args.connect, Consistency::default()).await?;
-            let polled = ClusterStatus::poll(&client, args.connect.timeout);
-            let (cluster, versions) = tokio::join!(polled, Versions::ask(&client, &args.connect, args.connect.timeout));
+            let client = connect::to_seeds(&args, Consistency::default()).await?;
+            let polled = ClusterStatus::poll(&client, args.timeout);
+            let (cluster, versions) = tokio::join!(polled, Versions::ask(&client, &args, args.timeout));
             (client, cluster, versions?)
         }
         Some(state) => {
-            let until = entropy::instant() + args.connect.timeout;
-            let client = connect_until(until, &args.connect).await?;
-            let cluster = wait(&client, state, until, args.connect.timeout).await?;
-            let mut versions = Versions::ask(&client, &args.connect, POLL_TIMEOUT).await?;
+            let until = entropy::instant() + args.timeout;
+            let client = connect_until(until, &args).await?;
+            let cluster = wait(&client, state, until, args.timeout).await?;
+            let mut versions = Versions::ask(&client, &args, POLL_TIMEOUT).await?;
             while versions.copies_missing().is_none() && entropy::instant() < until {
                 tokio::time::sleep(POLL_INTERVAL).await;
-                versions = Versions::ask(&client, &args.connect, POLL_TIMEOUT).await?;
+                versions = Versions::ask(&client, &args, POLL_TIMEOUT).await?;
             }
             (client, cluster, versions)
         }
     };
-    emit(args.connect.output, || cluster.text_with(Some(&versions)), || versions.added_to(cluster.json(), &cluster))?;
+    emit(args.output, || cluster.text_with(Some(&versions)), || versions.added_to(cluster.json(), &cluster))?;
     client.close();
-    Ok(exit_code(match missing {
-        MissingCopies::Fail => versions.is_well(&cluster),
-        MissingCopies::Accepted => cluster.is_healthy() && versions.copies_missing().is_some(),
+    Ok(exit_code(match awaited {
+        // A script waits for the remaining owners after an eviction, before it adds the nodes that restore the copies.
+        Some(AwaitedState::Level) => cluster.is_healthy() && versions.copies_missing().is_some(),
+        _ => versions.is_well(&cluster),
     }))
 }
 
@@ -108,7 +91,7 @@ async fn connect_until(until: Instant, args: &ConnectArgs) -> Result<Client, Cli
 /// Polls until the cluster reaches `state` or the deadline `until` passes. `timeout` is used only in the error message.
 async fn wait(
     client: &Client,
-    state: StatusWait,
+    state: AwaitedState,
     until: Instant,
     timeout: Duration,
 ) -> Result<ClusterStatus, CliError> {
@@ -118,8 +101,8 @@ async fn wait(
         let left = until.saturating_duration_since(entropy::instant());
         let cluster = ClusterStatus::poll(client, POLL_TIMEOUT.min(left.max(POLL_INTERVAL))).await;
         let is_reached = match state {
-            StatusWait::Up => cluster.is_healthy(),
-            StatusWait::Level => {
+            AwaitedState::Up => cluster.is_healthy(),
+            AwaitedState::InSync | AwaitedState::Level => {
                 let passed = tokio::time::timeout(left.max(POLL_TIMEOUT), barrier.is_passed(&asker, &cluster)).await;
                 // A node of an earlier release refuses the barrier's questions unless the user may read every key. The
                 // wait then ends only when no node has a backlog.
@@ -137,8 +120,8 @@ async fn wait(
         }
         if left < POLL_INTERVAL {
             let wanted = match state {
-                StatusWait::Up => "up",
-                StatusWait::Level => "in sync",
+                AwaitedState::Up => "up",
+                AwaitedState::InSync | AwaitedState::Level => "in sync",
             };
             return Err(CliError::failed(format!(
                 "the cluster is not {wanted} after {}:\n{}",
