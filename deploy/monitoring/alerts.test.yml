@@ -311,3 +311,16 @@ tests:
       - expr: *firing
         eval_time: 12m
         exp_samples: [{labels: '{alertname="TidewaterFileDescriptorsLow", severity="warning", instance="n1"}', value: 1}]
+
+  # n2 runs the old release for the first 25 hours.
+  - name: TidewaterUpgradeNotFinalized
+    interval: 5m
+    input_series:
+      - {series: 'tidewater_cluster_version{job="tidewater", instance="n1"}', values: 8x601}
+      - {series: 'tidewater_cluster_version_max{job="tidewater", instance="n1"}', values: 9x601}
+      - {series: 'tidewater_cluster_version_max{job="tidewater", instance="n2"}', values: 8x300 9x300}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 48h, exp_samples: []}
+      - expr: *firing
+        eval_time: 50h
+        exp_samples: [{labels: '{alertname="TidewaterUpgradeNotFinalized", severity="warning"}', value: 1}]

@@ -248,3 +248,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors."
           runbook: docs/runbook.md#tidewaterfiledescriptorslow
+
+      - alert: TidewaterUpgradeNotFinalized
+        expr: |
+          max by (job) (tidewater_cluster_version) < min by (job) (tidewater_cluster_version_max)
+        for: 1d
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster {{ $labels.job }} runs at version {{ $value }}, although its nodes support a later one."
+          runbook: docs/runbook.md#tidewaterupgradenotfinalized

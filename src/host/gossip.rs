@@ -107,11 +107,12 @@ pub async fn run(
     shared: Arc<LaneShared>,
 ) {
     let mut snapshots = handle.control().snapshots();
-    let (mut epoch, mut sample_at_us, mut tick_at_us) = (None, 0, 0);
-    let mut yielding = Yielding::new(handle.me()).with_empty_store(handle.control().is_founding());
+    let (mut revision, mut sample_at_us, mut tick_at_us) = (None, 0, 0);
+    let is_empty = handle.control().is_founding() && !handle.knows_record();
+    let mut yielding = Yielding::new(handle.me()).with_empty_store(is_empty);
     loop {
         let snapshot = snapshots.borrow_and_update().clone();
-        if epoch.replace(snapshot.view.epoch()) != Some(snapshot.view.epoch()) && !snapshot.is_retired {
+        if revision.replace(snapshot.record.revision()) != Some(snapshot.record.revision()) && !snapshot.is_retired {
             follow(&snapshot.view, &mut membership, &mut timekeeper, &handle, &peers);
         }
         timekeeper.update();

@@ -227,7 +227,7 @@ impl Host {
         let admin_identity = identity.clone();
         let identity = identity.with_layout(state.record.origin);
         // Handshakes begin as soon as the socket is bound.
-        identity.refuse_peers_below(state.record.version);
+        identity.refuse_peers_below(state.record.agreed_version());
         if let Some(id) = state.record.cluster_id() {
             identity.set_cluster_id(id);
         }
@@ -332,10 +332,9 @@ impl Host {
         if tokio::time::timeout(CLOCK_SYNC_WAIT, settled.wait_for(|settled| *settled)).await.is_err() {
             tracing::info!("too few members reachable to agree on the time; using this machine's clock");
         }
-        // If all members of a new cluster are running, its first request already finds the latest version.
-        let is_founding = || is_founder && handle.view().epoch() == 0;
         let lacks_users = || has_listened && !handle.access().has_all_users();
-        while (is_founding() || !handle.knows_record() || lacks_users()) && clock::mono_us() < until_us {
+        // If a majority of a new cluster is running, the node does not refuse its first request.
+        while (!handle.knows_record() || lacks_users()) && clock::mono_us() < until_us {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         if !start.first {

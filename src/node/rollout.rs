@@ -49,7 +49,7 @@ pub(crate) fn obstacle(status: &NodeStatus, members: Members, has_cluster_state:
         Some(format!("has caught up on {caught_up} of its {owned} partitions"))
     } else if unheard > 0 {
         Some(format!("waits for reports, operation IDs or serial votes in {unheard} partitions"))
-    } else if read(FOUNDING) > 0 || !has_cluster_state {
+    } else if read(FOUNDING) > 0 && !skips_absent || !has_cluster_state {
         Some("waits for the cluster record, its vote or the users".to_owned())
     } else {
         None

@@ -87,7 +87,7 @@ pub(crate) struct Record {
     /// The [`Layout::hash`] of the cluster's first layout. Nodes with different origins refuse each other.
     pub origin: u64,
     /// The record's revision number, which rises with every operator command and every phase of a layout change. 0 for
-    /// the record that the configuration file implies, which is never stored.
+    /// the record that the configuration file implies, and for a provisional one.
     pub epoch: u64,
     /// The latest epoch (revision of this record) that every member is known to have reached. A message from an earlier
     /// epoch comes from a node that lost its record, and is ignored.
@@ -213,6 +213,31 @@ impl Record {
     /// Returns true if the record's cluster version has `capability`.
     pub(crate) fn has(&self, capability: Capability) -> bool {
         capability.is_in(self.version)
+    }
+
+    /// Returns true for the record under which a majority of a new cluster serves until all members have met. No vote has
+    /// chosen it, so it binds no other member.
+    pub(crate) fn is_provisional(&self) -> bool {
+        self.epoch == 0 && self.has(Capability::Record)
+    }
+
+    /// Returns the version on which the members have agreed. A node refuses peers below it.
+    pub(crate) fn agreed_version(&self) -> u16 {
+        if self.is_provisional() { FIRST_VERSION } else { self.version }
+    }
+
+    /// Turns a provisional record into the one that the configuration implies, and returns true if it was provisional.
+    pub(crate) fn revoke_provisional(&mut self) -> bool {
+        let is_provisional = self.is_provisional();
+        if is_provisional {
+            (self.version, self.salt) = (FIRST_VERSION, 0);
+        }
+        is_provisional
+    }
+
+    /// Returns the values that differ between any two records that one node holds in turn.
+    pub(crate) fn revision(&self) -> (u64, u16, u64) {
+        (self.epoch, self.version, self.salt)
     }
 
     /// Returns the number that distinguishes this cluster from others with the same origin. A record of epoch 0 has

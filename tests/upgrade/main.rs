@@ -7,12 +7,15 @@ mod cluster;
 #[path = "../common/mod.rs"]
 mod common;
 mod failover;
+mod founding;
 mod from_20b9660;
 mod from_428aa42;
+mod from_542bf59b;
 mod from_6b03212;
 mod from_91e5e12c;
 #[path = "../compat/resp.rs"]
 mod resp;
 mod serial_load;
 mod steps;
+mod stream_load;
 mod unit_load;

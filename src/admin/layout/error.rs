@@ -21,7 +21,8 @@ pub(crate) enum ChangeError {
     FirstRelease,
     /// The cluster is at its first version, and cannot be finalized while these members are down.
     #[error(
-        "the cluster waits for {}; a new cluster enables this command by itself once all its members run",
+        "the cluster waits for {}; a new cluster enables this command by itself once all its members run, and \
+         `tidewater layout recover` gives up those that never will",
         .0.join(", ")
     )]
     AwaitsMembers(Vec<String>),

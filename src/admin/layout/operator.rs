@@ -193,7 +193,9 @@ impl Operator {
     /// next, for up to [`RETRY_TIME`], only if the command was not sent or was refused for a possibly temporary reason.
     pub(crate) async fn run(&self, survey: &Survey, command: Command) -> Result<(), ChangeError> {
         let record = &survey.record;
-        survey.check_started()?;
+        if !matches!(command, Command::Recover(_)) {
+            survey.check_started()?;
+        }
         let voters = record.voters().filter_map(|node| survey.reached(record.layout.member(node)?));
         let mut voters: Vec<(&str, &ControlStatus)> = voters.filter(|(_, status)| !status.is_retired).collect();
         // Members that have moved may be unable to reach each other.

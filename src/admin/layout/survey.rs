@@ -128,15 +128,10 @@ impl Survey {
         if old.is_empty() { Ok(()) } else { Err(CommandError::NotUpgraded(old).into()) }
     }
 
-    /// Fails if the cluster is at its first version and a member is down. Such a cluster accepts no command, and cannot be
-    /// finalized either.
+    /// Fails if a member is down before the cluster's first vote, which needs all members.
     pub(super) fn check_started(&self) -> Result<(), ChangeError> {
         let down = self.down();
-        if self.record.version > FIRST_VERSION || down.is_empty() {
-            Ok(())
-        } else {
-            Err(ChangeError::AwaitsMembers(down))
-        }
+        if self.record.epoch > 0 || down.is_empty() { Ok(()) } else { Err(ChangeError::AwaitsMembers(down)) }
     }
 
     /// Fails unless the cluster can start a layout change.

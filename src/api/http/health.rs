@@ -71,6 +71,9 @@ pub async fn ready<B: Backend>(State(state): State<AppState<B>>, RawQuery(query)
         return unavailable("down", &format!("node {name} sees itself as down: it is joining or leaving"));
     }
     if let Some(required) = required {
+        if node.as_handle().is_some_and(|node| !node.knows_record()) {
+            return unavailable("no replicas", &format!("node {name} has an empty store, and waits for other members"));
+        }
         let coverage = coverage(&layout, &up, me, |partition| nodes_of(node, partition), &required);
         if !coverage.is_sufficient() {
             let reason = format!(

@@ -57,19 +57,21 @@ pub(in crate::host) async fn initial_state(
             folder.raise_format(state.record.version)?;
             return Ok(state);
         }
-        Some(state) if state.record.epoch > 0 && !may_take_another_layout(store, Some(&state))? => {
+        Some(state) if state.record.has(Capability::Record) && !may_take_another_layout(store, Some(&state))? => {
             return Err(mismatch(format!("in {}", folder.path().display())));
         }
         // The store holds no data, or the data directory would have refused the new layout.
         stored => stored.is_some(),
     };
-    let record = match layout {
+    let mut record = match layout {
         Some(layout) if settings.join.is_empty() || !is_store_empty(store)? => Record::first(layout.clone()),
         _ => tokio::select! {
             record = find_record(config, settings, identity, launcher) => record?,
             () = stop => return Err(HostError::Config("stopped before any node in `join` had answered".into())),
         },
     };
+    // This node may have data from before the founders lost theirs. Its control plane decides whether it is a founder too.
+    record.revoke_provisional();
     let state = ControlState::new(record);
     if differs(&state) {
         return Err(mismatch("of the nodes in `join`".into()));

@@ -21,6 +21,7 @@ use crate::host::shared::LaneShared;
 use crate::node::clock_sync;
 use crate::node::control::{Control, ControlOutbox, ControlState, FounderMark, LISTEN_US, SupersededMark, TICK_US};
 use crate::node::injected_bugs::InjectedBug;
+use crate::ring::capability::Capability;
 use crate::ring::circle::Fallbacks;
 use crate::ring::layout::Layout;
 use crate::ring::record::{Command, CommandError, LATEST_VERSION, Record};
@@ -167,7 +168,7 @@ impl ControlTask {
             self.shared.store.fence(SUPERSEDED);
         }
         // The handle trusts any later record once it has passed that record to the lanes.
-        if self.control.record().epoch == 0 && self.control.knows_record() {
+        if !self.control.record().has(Capability::Record) && self.control.knows_record() {
             self.handle.trust_record();
         }
         self.handle.control().set_done(self.control.is_done());
@@ -205,7 +206,13 @@ impl ControlTask {
             state.is_retired = false;
             self.control = new_control(self.handle.me(), state.clone(), self.configured.clone());
         }
-        let is_new = state.record.epoch != before.epoch;
+        let is_new = state.record.revision() != before.revision();
+        if state.record.version < before.version {
+            tracing::warn!(
+                "this cluster is not new, so this node adopts its older version; upgrade every member and run \
+                 `tidewater upgrade finalize`, because an earlier release can misread the writes that were taken without it"
+            );
+        }
         let raised = (state.record.version > before.version).then(|| self.folder.clone());
         let (configured, page_bytes) = (self.configured.clone(), self.handle.control().page_bytes());
         let stored = self.shared.run_blocking("storing the cluster record", move |store| {
@@ -226,7 +233,7 @@ impl ControlTask {
         let (record, me) = (self.control.record(), self.handle.me());
         let (epoch, version) = (record.epoch, record.version);
         tracing::info!(epoch, version, "cluster record: {}", describe_record(record));
-        self.shared.peers.refuse_peers_below(version);
+        self.shared.peers.refuse_peers_below(record.agreed_version());
         if let Some(id) = record.cluster_id() {
             self.shared.peers.set_cluster_id(id, |node| record.is_active(node));
         }

@@ -89,16 +89,25 @@ impl Handle {
         self.inner.knows_record.store(true, Ordering::SeqCst);
     }
 
-    pub(in crate::host) fn knows_record(&self) -> bool {
+    pub(crate) fn knows_record(&self) -> bool {
         self.inner.knows_record.load(Ordering::SeqCst)
     }
 
     #[cold]
     pub(super) fn record_unknown(&self) -> RequestError {
+        let awaited = self.awaited_members();
         RequestError::Overloaded(format!(
-            "{}: the node started with an empty store, and has not received the cluster's policies from the other \
-             members yet; the request was not executed",
+            "{}: the node started with an empty store, and waits for {awaited} to send the cluster's policies or to \
+             found a new cluster; the request was not executed",
             self.name()
         ))
+    }
+
+    /// Names the members that a node with an empty store has yet to hear from.
+    pub(super) fn awaited_members(&self) -> String {
+        let view = self.view();
+        let absent = view.peers_of(self.me()).filter(|member| !view.is_up(member.id));
+        let absent: Vec<&str> = absent.map(|member| member.name.as_str()).collect();
+        if absent.is_empty() { "the other members".to_owned() } else { absent.join(", ") }
     }
 }

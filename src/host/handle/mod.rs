@@ -472,7 +472,7 @@ impl Handle {
         self.inner.takes_requests.fetch_and(takes_requests, Ordering::SeqCst);
         self.tell_lanes(|| Arrival::News(News::View(view.clone())));
         self.inner.takes_requests.store(takes_requests, Ordering::SeqCst);
-        if view.epoch() > 0 {
+        if view.has(Capability::Record) {
             self.trust_record();
         }
     }

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::Handle;
 use crate::data::acl::DEFAULT_USER;
+use crate::data::acl::Denial;
 use crate::data::collect::CollectTree;
 use crate::data::id::NodeId;
 use crate::host::clock;
@@ -31,8 +32,11 @@ use crate::wire::status::{
 const STATUS_WAIT: Duration = Duration::from_secs(1);
 
 impl Handle {
-    /// Returns another text for an error whose advice does not apply, because this node's cluster is still being founded.
+    /// Returns another text for an error that needs other advice, because this node's cluster is still being founded.
     pub(crate) fn reworded(&self, error: &str) -> Option<String> {
+        if !self.knows_record() && error.ends_with(&Denial::NotReady.to_string()) {
+            return Some(format!("{error}; this node waits for {}", self.awaited_members()));
+        }
         self.control().is_founding().then(|| with_founding_advice(error))?
     }
 

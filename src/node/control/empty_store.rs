@@ -2,7 +2,7 @@
 //!
 //! Such a node starts with the record that its configuration implies. If its disk was wiped, the real record may make
 //! `lock:` serial, and the node must not grant `lock:a` by itself. It therefore serves no key until a member has sent
-//! the record, or the cluster has turned out to have none.
+//! the record, a majority has founded the cluster, or an older cluster has turned out to have no record.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,12 @@ impl Control {
     /// Returns true if this node may serve keys under its record.
     pub(crate) fn knows_record(&self) -> bool {
         let is_majority = |members: &BTreeSet<_>| members.len() * 2 > self.state.record.voters().count();
-        !self.is_listening() && self.without_record.as_ref().is_none_or(is_majority)
+        // A new cluster must take no write at its first version, which has weaker guarantees.
+        let is_known = match self.is_founding() {
+            true => self.state.record.is_provisional(),
+            false => self.without_record.as_ref().is_none_or(is_majority),
+        };
+        is_known && !self.is_listening()
     }
 
     /// Records that a member runs an earlier release, whose newest cluster version is `version`.

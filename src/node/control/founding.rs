@@ -1,7 +1,8 @@
 //! Raises a new cluster to the latest version without an operator.
 //!
 //! A *founder* is a node whose store this release created, which no earlier release has opened, and which has met only
-//! other founders. A cluster that consists of founders has no release to roll back to, so it finalizes itself.
+//! other founders. A cluster that consists of founders has no release to roll back to, so it finalizes itself. Until all
+//! its members have met, a majority of them serves under a provisional record (`provisional`).
 //!
 //! An empty store alone proves nothing. An operator may upgrade by replacing n1, n2 and n3 in turn with empty nodes.
 //! Then n1 meets an old release, and n3 meets n1, so neither remains a founder.
@@ -61,12 +62,23 @@ impl FounderMark {
     }
 }
 
+/// What a founder knows about the other founders.
+#[derive(Default)]
+pub(super) struct Founders {
+    /// Those that have announced themselves to this process.
+    pub met: BTreeSet<NodeId>,
+    /// Those that have recently reported that they can vote.
+    voters: BTreeSet<NodeId>,
+}
+
 impl Control {
     /// Sets whether this node has a valid [`FounderMark`].
     pub(crate) fn with_founder_mark(self, has_mark: bool) -> Self {
-        let has_mark = has_mark || self.bug == InjectedBug::UpgradeFinalizesItself;
+        // Only a founder holds a provisional record, and a failed start can invalidate its mark.
+        let has_mark =
+            has_mark || self.state.record.is_provisional() || self.bug == InjectedBug::UpgradeFinalizesItself;
         let is_founder = has_mark && self.state.record.epoch == 0 && self.state.record.is_active(self.me);
-        Self { founders: is_founder.then(BTreeSet::new), ..self }
+        Self { founders: is_founder.then(Founders::default), ..self }
     }
 
     /// Sets the random number that a cluster gets if this node founds it.
@@ -82,6 +94,7 @@ impl Control {
     /// Records that a member runs an earlier release or is not a founder, so that only an operator may finalize.
     pub(crate) fn stop_founding(&mut self, out: &mut ControlOutbox) {
         out.must_delete_founder_mark |= self.founders.take().is_some();
+        out.must_store |= self.state.record.revoke_provisional();
     }
 
     /// Announces a founder to the first voter, which proposes the new version, and in a new round to a few others.
@@ -89,21 +102,29 @@ impl Control {
         let Some(founders) = &mut self.founders else { return };
         // A member that has stopped announcing itself may have been replaced by an earlier release.
         if is_new_round {
-            founders.clear();
+            founders.voters.clear();
         }
         self.repeat_survey(out);
         self.start_survey(out);
         let mut voters = self.state.record.voters();
-        let first = voters.next().filter(|peer| *peer != self.me);
+        // A cluster may wait for days for its last member, and can then keep the pace of the rounds.
+        let is_due = is_new_round || self.state.may_vote || !self.state.record.is_provisional();
+        let first = voters.next().filter(|peer| *peer != self.me && is_due);
         let others: Vec<NodeId> = voters.filter(|peer| is_new_round && *peer != self.me).collect();
         for peer in first.into_iter().chain(in_turn(&others, self.me.0.wrapping_add(self.reports_sent as u64))) {
+            if is_new_round {
+                self.share_provisional(peer, out);
+            }
             self.send(peer, ControlBody::Founder { may_vote: self.state.may_vote }, out);
         }
     }
 
     pub(super) fn take_founder(&mut self, from: NodeId, may_vote: bool, out: &mut ControlOutbox) {
         match &mut self.founders {
-            Some(founders) => founders.extend(may_vote.then_some(from)),
+            Some(founders) => {
+                founders.met.insert(from);
+                founders.voters.extend(may_vote.then_some(from));
+            }
             None => self.send(from, ControlBody::NotFounder, out),
         }
     }
@@ -111,8 +132,8 @@ impl Control {
     /// Returns the record with the latest version, if this node is the first voter and all members are founders.
     pub(super) fn founding_record(&self) -> Option<Record> {
         let (founders, mut voters) = (self.founders.as_ref()?, self.state.record.voters());
-        let is_new = voters.next() == Some(self.me) && voters.all(|node| founders.contains(&node));
+        let is_new = voters.next() == Some(self.me) && voters.all(|node| founders.voters.contains(&node));
         let record = is_new.then(|| self.state.record.after(&Command::Finalize, |_| true).ok())??;
-        Some(Record { salt: self.salt, ..record })
+        Some(if self.state.record.is_provisional() { record } else { Record { salt: self.salt, ..record } })
     }
 }

@@ -16,6 +16,7 @@ mod empty_store;
 mod founding;
 mod paxos;
 mod proposer;
+mod provisional;
 mod sole_member;
 mod state;
 mod succession;
@@ -32,6 +33,7 @@ use crate::ring::layout::Layout;
 use crate::ring::record::{CommandError, LATEST_VERSION, Phase, Record};
 use crate::wire::control::{ControlBody, ControlMessage, Vote};
 use commands::PendingCommand;
+use founding::Founders;
 pub(crate) use founding::{FounderMark, with_founding_advice};
 use paxos::{Proposal, Quorum};
 use sole_member::Listening;
@@ -84,9 +86,8 @@ pub(crate) struct Control {
     /// The highest round of any Paxos ballot that this node has seen in the vote on the next cluster record.
     highest_round: u64,
     command: Option<PendingCommand>,
-    /// While this node is a founder of a new cluster, the other founders that have recently reported that they can
-    /// vote.
-    founders: Option<BTreeSet<NodeId>>,
+    /// Set while this node is a founder of a new cluster.
+    founders: Option<Founders>,
     /// The [`Record::salt`] that this node proposes for a new cluster.
     salt: u64,
     /// While this node may have lost the cluster record, the members that are known to have none either.
@@ -169,6 +170,7 @@ impl Control {
         if !self.state.may_vote && record.epoch > 0 && record.is_active(self.me) {
             self.start_survey(out);
         }
+        self.found_provisionally(out);
         self.announce_founder(now_us >= self.report_at_us, out);
         if has_changed || now_us >= self.report_at_us {
             self.report_at_us = now_us + REPEAT_US;
@@ -199,6 +201,7 @@ impl Control {
         self.note_epoch(message.epoch);
         match message.body {
             _ if self.has_stopped() => return,
+            ControlBody::Record(record) if record.is_provisional() => self.take_provisional(&record, out),
             ControlBody::Record(record) => self.take_record(now_us, from, *record, out),
             _ if message.epoch < epoch => self.send_record(from, out),
             _ if message.epoch > epoch => self.greet(from, out),
@@ -206,6 +209,7 @@ impl Control {
             ControlBody::Report { done: true } => drop(self.done.insert(from)),
             ControlBody::Report { done: false } => drop(self.done.remove(&from)),
             ControlBody::Survey { nonce } => {
+                self.share_provisional(from, out);
                 let vote = Box::new(self.state.vote.clone());
                 self.send(from, ControlBody::Surveyed { nonce, version: LATEST_VERSION, vote }, out);
                 // A vote may follow the first survey of a cluster.

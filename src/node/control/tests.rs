@@ -31,7 +31,7 @@ struct Cluster {
 impl Cluster {
     fn start(&mut self, name: &str, state: ControlState, has_mark: bool) {
         let control = Control::new(id(name), state, id(name).0 ^ self.now_us, InjectedBug::None);
-        self.running.insert(id(name), control.with_founder_mark(has_mark));
+        self.running.insert(id(name), control.with_founder_mark(has_mark).with_salt(id(name).0));
         self.run();
     }
 
@@ -82,6 +82,10 @@ impl Cluster {
 
 fn empty() -> ControlState {
     ControlState::new(finalized(3, &NAMES))
+}
+
+fn unfounded() -> ControlState {
+    ControlState::new(Record::first(layout(3, &NAMES)))
 }
 
 fn voter() -> ControlState {
@@ -208,11 +212,37 @@ fn no_member_adopts_the_record_of_another_cluster() {
 }
 
 #[test]
-fn a_new_cluster_finalizes_itself_once_every_member_has_started() {
-    let mut cluster = Cluster::default();
-    for (name, version) in NAMES.into_iter().zip([FIRST_VERSION, FIRST_VERSION, LATEST_VERSION]) {
-        cluster.start(name, ControlState::new(Record::first(layout(3, &NAMES))), true);
-        assert_eq!(cluster.state(name).record.version, version);
+fn a_majority_founds_a_cluster_and_the_last_member_confirms_its_salt() {
+    for order in [["a", "b", "c"], ["c", "b", "a"], ["b", "c", "a"]] {
+        let mut cluster = Cluster::default();
+        cluster.start(order[0], unfounded(), true);
+        assert!(!cluster.running[&id(order[0])].knows_record());
+        cluster.start(order[1], unfounded(), true);
+        let salt = cluster.state(order[0]).record.salt;
+        let all_have = |cluster: &Cluster, epoch| {
+            cluster
+                .running
+                .values()
+                .all(|it| it.knows_record() && it.record().revision() == (epoch, LATEST_VERSION, salt))
+        };
+        assert!(all_have(&cluster, 0), "{order:?}");
+        cluster.start(order[2], unfounded(), true);
+        assert!(all_have(&cluster, 1), "{order:?}");
+    }
+}
+
+#[test]
+fn a_wiped_majority_adopts_the_record_of_a_member_that_returns() {
+    for version in FIRST_VERSION..=LATEST_VERSION {
+        let mut cluster = Cluster::default();
+        cluster.start("a", unfounded(), true);
+        cluster.start("b", unfounded(), true);
+        assert!(cluster.submit(Command::Evict { node: id("c"), accept_data_loss: true }).is_err());
+        let provisional = &cluster.state("a").record;
+        assert_eq!((provisional.cluster_id(), provisional.agreed_version()), (None, FIRST_VERSION));
+        let record = Record { version, epoch: (version != FIRST_VERSION).into(), ..unfounded().record };
+        cluster.start("c", ControlState::new(record.clone()), false);
+        assert!(cluster.running.values().all(|it| it.knows_record() && *it.record() == record), "version {version}");
     }
 }
 

@@ -39,6 +39,13 @@ use crate::wire::message::{Answer, Body, PeerMessage, Role};
 /// record of that epoch, and no upgrade or phase of a layout change ended too early.
 pub(crate) fn record(world: &World, record: &Record) -> Result<(), String> {
     let Some(moves) = &world.moves else { return Ok(()) };
+    // No vote chooses a provisional record, but it may differ from the first one only in its version and salt.
+    if record.epoch == 0 {
+        let mut record = record.clone();
+        record.revoke_provisional();
+        let is_first = record == Record::first(moves.epochs[&0].record.layout.clone());
+        return if is_first { Ok(()) } else { Err(format!("epoch 0 has {record:?}")) };
+    }
     if let Some(known) = moves.epochs.get(&record.epoch) {
         return if known.record == *record {
             Ok(())

@@ -12,7 +12,8 @@ use crate::data::id::{Dot, NodeId, Partition, StoreId, hash64};
 use crate::node::control::{Control, ControlOutbox, ControlState, TICK_US};
 use crate::node::event::{Event as Input, News};
 use crate::node::injected_bugs::InjectedBug;
-use crate::ring::record::{Command, FIRST_VERSION, Record};
+use crate::ring::capability::Capability;
+use crate::ring::record::{Command, Record};
 use crate::ring::view::View;
 use crate::sim::check::layouts;
 use crate::sim::level_load;
@@ -66,6 +67,12 @@ impl Moves {
         self.epochs.values().next_back().expect("epoch 0 is always there")
     }
 
+    /// Returns the view of a record that a node has stored. In epoch 0, only some nodes may have a provisional record.
+    fn view_of(&self, record: &Record) -> View {
+        let known = &self.epochs[&record.epoch];
+        if known.record.revision() == record.revision() { known.view.clone() } else { View::of_record(record) }
+    }
+
     /// Returns the cluster record that was the latest at a simulated time.
     pub(crate) fn at(&self, at_us: u64) -> &Decided {
         self.epochs.values().rev().find(|decided| decided.at_us <= at_us).expect("epoch 0 begins at time 0")
@@ -83,10 +90,17 @@ impl World {
         }
         let Some(moves) = self.moves.as_mut().filter(|moves| !moves.old_release.contains(&at)) else { return };
         let node = &mut self.nodes[at];
-        let known = if moves.configured.contains(&at) { &moves.epochs[&0] } else { moves.latest() };
+        let is_configured = moves.configured.contains(&at);
+        // The members of a cluster that was finalized before the run have its record and their votes.
+        let is_established = is_configured && self.now_us == 0 && self.base.epoch() > 0;
+        let known = if is_configured && !is_established { &moves.epochs[&0] } else { moves.latest() };
         let stored = ControlState::load(&node.disk).expect("a node starts on a disk that works");
-        let is_fetched = stored.is_none() && !moves.configured.contains(&at);
-        let state = stored.unwrap_or_else(|| ControlState::new(known.record.clone()));
+        let is_fetched = stored.is_none() && (!is_configured || is_established);
+        let state = stored.unwrap_or_else(|| {
+            let mut record = known.record.clone();
+            record.revoke_provisional();
+            ControlState { may_vote: is_established, ..ControlState::new(record) }
+        });
         if is_fetched {
             let batch = state.batch(&node.disk);
             node.disk.commit(&batch, true).expect("a node starts on a disk that works");
@@ -94,10 +108,15 @@ impl World {
             let reached = moves.reached.entry(at).or_default();
             *reached = state.record.epoch.max(*reached);
         }
-        node.placement = moves.epochs[&state.record.epoch].view.clone();
-        let has_mark = state.record.version == FIRST_VERSION && !moves.unmarked.contains(&node.store);
+        // One member of a new cluster is often late.
+        if self.now_us == 0 && moves.may_finalize && moves.deaf_until_us.is_empty() && moves.random.chance(250_000) {
+            let until_us = moves.random.between(1_000_000, 5_000_000);
+            moves.deaf_until_us.insert(at, (until_us, 0));
+        }
+        node.placement = moves.view_of(&state.record);
+        let has_mark = !moves.unmarked.contains(&node.store);
         // As on a real host, an empty node waits for the record, on which policies and stored replies depend. The runs
-        // without levels and circles also test that such a node may serve, unless it is the only member of its record.
+        // without levels and circles also test that such a node may serve, unless it is a founder or a sole member.
         let is_sole = state.record.has_sole_member(node.id);
         let has_circles = moves.latest().view.has_circles();
         let waits = (level_load::has_levels(&self.plan) || is_sole || has_circles) && moves.reached.get(&at) > Some(&0);
@@ -149,7 +168,8 @@ impl World {
             return self.replace_retired(at);
         }
         if out.must_store {
-            let is_vote = state.record.epoch == node.placement.epoch();
+            let is_vote =
+                (state.record.epoch, state.record.version) == (node.placement.epoch(), node.placement.version());
             let (batch, sync) = (state.batch(&node.disk), !is_vote || self.planted != InjectedBug::VotesNotSynced);
             if let Err(error) = node.disk.commit(&batch, sync) {
                 return self.fail(at, &error);
@@ -192,10 +212,18 @@ impl World {
         let reached = moves.reached.entry(at).or_default();
         *reached = record.epoch.max(*reached);
         let is_new = !moves.epochs.contains_key(&record.epoch);
+        let old_version = moves.latest().record.version;
         let is_recovery = record.epoch > moves.latest().record.epoch + 1;
         let decided = || Decided { record: record.clone(), view: View::of_record(record), at_us: self.now_us };
-        let view = moves.epochs.entry(record.epoch).or_insert_with(decided).view.clone();
+        moves.epochs.entry(record.epoch).or_insert_with(decided);
+        // A new cluster has served nothing so far, so the checkers require the latest guarantees from the start.
+        if record.is_provisional() && moves.unmarked.is_empty() && !moves.epochs[&0].record.is_provisional() {
+            moves.epochs.insert(0, Decided { at_us: 0, ..decided() });
+            *self.coverage.entry("sim_majority_foundings".into()).or_default() += 1;
+        }
+        let view = moves.view_of(record);
         if is_new {
+            self.count(&format!("sim_finalized_from_{old_version}"), (record.version != old_version).into());
             self.count("sim_recoveries", is_recovery.into());
             self.trace.line(|| format!("{:>10} {at} DECIDES {}", self.now_us, describe(record)));
             self.count(&format!("sim_phase_{}", record.phase().map_or("stable", |phase| phase.name())), 1);
@@ -208,7 +236,8 @@ impl World {
                 }
             }
         }
-        if std::mem::replace(&mut self.nodes[at].placement, view).epoch() != record.epoch {
+        let before = std::mem::replace(&mut self.nodes[at].placement, view);
+        if (before.epoch(), before.version()) != (record.epoch, record.version) {
             self.trace.line(|| format!("{:>10} {at} installs epoch {}", self.now_us, record.epoch));
             self.push_input(at, Input::News(News::View(self.view_of(at))));
         }
@@ -271,7 +300,7 @@ impl World {
 
     /// Returns true if the layout has never changed, so that a receipt certainly refers to the first one.
     pub(crate) fn has_first_layout(&self) -> bool {
-        self.placement().epoch() <= 1
+        self.placement().epoch() <= 1 || self.placement().settled() == 0 && !self.placement().is_changing()
     }
 
     /// Returns the lowest replica count (owners per partition) among the layouts `version - 1` to `version + 1`.
@@ -296,16 +325,17 @@ impl World {
 impl Moves {
     pub(super) fn new(first: Record, mut random: Random) -> Self {
         let configured: BTreeSet<usize> = (0..first.layout.members.len()).collect_tree();
-        let (view, is_old) = (View::of_record(&first), first.version == FIRST_VERSION);
+        let is_old = !first.has(Capability::Record);
+        let decided = |record: Record| (record.epoch, Decided { view: View::of_record(&record), record, at_us: 0 });
         let old_release: BTreeSet<usize> =
             configured.iter().copied().filter(|_| is_old && random.chance(200_000)).collect_tree();
         let mut history = random.fork("history");
         Self {
             commands: BTreeMap::new(),
             unmarked: BTreeSet::new(),
-            may_finalize: is_old && old_release.is_empty() && history.chance(300_000),
+            may_finalize: is_old && old_release.is_empty() && history.chance(500_000),
             disasters: history.chance(250_000).then_some(history),
-            epochs: BTreeMap::from([(0, Decided { record: first, view, at_us: 0 })]),
+            epochs: BTreeMap::from([Record::first(first.layout.clone()), first].map(decided)),
             changes_once: false,
             gone: BTreeSet::new(),
             votes: BTreeMap::new(),

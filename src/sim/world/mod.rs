@@ -51,6 +51,7 @@ use crate::node::control::Control;
 use crate::node::event::{Event as Input, News};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::scheduler::Budget;
+use crate::ring::capability::Capability;
 use crate::ring::circle::Fallbacks;
 use crate::ring::lanes::LaneMap;
 use crate::ring::layout::{Layout, Member};
@@ -614,12 +615,13 @@ impl World {
 }
 
 /// Returns the cluster record with which a run starts. Most runs with a fixed layout use the latest cluster version. If
-/// the layout changes, the operator finalizes the upgrade during the run.
+/// the layout changes, the run starts at any version, and the operator finalizes the upgrade.
 fn first_record(layout: Layout, plan: &Plan, has_moves: bool, random: &mut Random) -> Record {
     let needs_record = plan.kinds.iter().any(|kind| super::typed_load::KINDS.contains(kind));
     let version = match has_moves {
-        true if level_load::has_levels(plan) => FIRST_VERSION,
-        true => *random.pick(&[FIRST_VERSION, FIRST_VERSION, RECORD_VERSION]),
+        // Only the first version can also be that of a new cluster.
+        true if random.chance(400_000) => FIRST_VERSION,
+        true => *random.pick(&Vec::from_iter(RECORD_VERSION..=LATEST_VERSION)),
         false
             if random.chance(650_000)
                 || plan.kinds.iter().any(super::redis::is_redis)
@@ -632,14 +634,14 @@ fn first_record(layout: Layout, plan: &Plan, has_moves: bool, random: &mut Rando
         false => FIRST_VERSION,
     };
     let policies = level_load::policies(plan).filter(|_| !has_moves).collect_tree();
-    let has_circles = version == LATEST_VERSION && random.fork("circles").chance(500_000);
+    let has_circles = !has_moves && version == LATEST_VERSION && random.fork("circles").chance(500_000);
     let fallbacks = if has_circles { Fallbacks::Circle } else { Fallbacks::All };
     Record {
         version,
         policies,
         levels: if has_moves { Default::default() } else { super::policy_load::policies(plan) },
         fallbacks,
-        epoch: u64::from(!has_moves && version > FIRST_VERSION),
+        epoch: u64::from(Capability::Record.is_in(version)),
         ..Record::first(layout)
     }
 }

@@ -123,7 +123,8 @@ impl World {
 
     fn choose_command(&self, record: &Record, random: &mut Random) -> Option<Command> {
         let stopped = self.members().into_iter().find(|node| !self.nodes[*node].is_running());
-        if !record.has(Capability::Record) || record.version < LATEST_VERSION && random.chance(40_000) {
+        let needs_upgrade = !record.has(Capability::Record) || level_load::has_levels(&self.plan);
+        if record.version < LATEST_VERSION && (needs_upgrade || random.chance(150_000)) {
             Some(Command::Finalize)
         } else if let Some(policy) = level_load::policies(&self.plan).find(|policy| !record.policies.contains(policy)) {
             Some(Command::AddPolicy(policy))

@@ -1,0 +1,55 @@
+//! Lets a majority of founders serve at the latest version while the other members are absent.
+//!
+//! An absent member may be late, or it may hold the data of a cluster whose other disks were lost. The founders cannot tell,
+//! so they decide nothing that would lock it out. They use a *provisional* record, which has the latest version but still
+//! epoch 0. Such a record gives the cluster no ID and refuses no link, and any agreed record replaces it.
+//!
+//! ```text
+//!                 a majority are founders                 all members are founders
+//!  first record ───────────────────────────> provisional ──────────────────────────> epoch 1
+//!               <───────────────────────────      │
+//!                 a member is no founder          └────> the record that a member already has
+//! ```
+
+use super::{Control, ControlOutbox};
+use crate::data::id::NodeId;
+use crate::ring::record::{LATEST_VERSION, Record};
+
+/// How many ticks a founder runs before it acts without all members. A member that is running answers within this time.
+const GRACE_TICKS: u64 = 15;
+/// A founder waits as long again for each founder that precedes it in the layout, up to this many. They thus seldom act at once.
+const PREDECESSORS_MAX: usize = 3;
+
+impl Control {
+    /// Creates the provisional record and sends it to all members, if this node has met a majority of founders.
+    pub(super) fn found_provisionally(&mut self, out: &mut ControlOutbox) {
+        let record = &self.state.record;
+        let Some(founders) = self.founders.as_ref().filter(|_| !record.is_provisional()) else { return };
+        let predecessors =
+            record.voters().take_while(|node| *node != self.me).filter(|node| founders.met.contains(node));
+        let has_waited = self.ticks > GRACE_TICKS * (1 + predecessors.take(PREDECESSORS_MAX).count() as u64);
+        if has_waited && (founders.met.len() + 1) * 2 > record.voters().count() {
+            (self.state.record.version, self.state.record.salt) = (LATEST_VERSION, self.salt);
+            out.must_store = true;
+            self.state.record.voters().filter(|peer| *peer != self.me).for_each(|peer| self.send_record(peer, out));
+        }
+    }
+
+    /// Sends this node's record to a peer in epoch 0, if that record is provisional.
+    pub(super) fn share_provisional(&self, peer: NodeId, out: &mut ControlOutbox) {
+        if self.state.record.is_provisional() {
+            self.send_record(peer, out);
+        }
+    }
+
+    /// Adopts another founder's provisional record. Session tokens and feed cursors depend on its salt, so the lower of two
+    /// salts wins everywhere, and the record of epoch 1 keeps it.
+    pub(super) fn take_provisional(&mut self, theirs: &Record, out: &mut ControlOutbox) {
+        let own = &mut self.state.record;
+        let fits = self.founders.is_some() && (theirs.origin, theirs.version) == (own.origin, LATEST_VERSION);
+        if fits && (!own.is_provisional() || theirs.salt < own.salt) {
+            (own.version, own.salt) = (theirs.version, theirs.salt);
+            out.must_store = true;
+        }
+    }
+}
