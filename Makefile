@@ -10,6 +10,9 @@ TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 VENV := $(abspath $(TARGET_DIR))/redis-py
 export TIDEWATER_PYTHON := $(VENV)/bin/python
 
+# The features of every development build. With other features, Cargo would compile the library again.
+export DEV := --no-default-features --features rocks,bench
+
 # The build that the bench-* targets measure. Published figures use `release`; PROFILE=fast follows an edit sooner.
 PROFILE := release
 BENCH := $(TARGET_DIR)/$(PROFILE)/tidewater-bench
@@ -19,8 +22,8 @@ SOURCES := Cargo.toml Cargo.lock build.rs src bench/src bench/scenarios
 COMMIT := $(shell git log -1 --abbrev=12 --format=%h -- $(SOURCES) 2>/dev/null)
 export BENCH_COMMIT := $(COMMIT)$(if $(and $(COMMIT),$(shell git --no-optional-locks status --porcelain -- $(SOURCES) 2>/dev/null)),-dirty)
 
-.PHONY: help setup setup-build setup-test setup-compilers build fast optimized install release demo lint clean
-.PHONY: check test test-engine test-unit test-full test-pure test-others test-install test-upgrade
+.PHONY: help setup setup-build setup-optimized setup-test setup-compilers build fast optimized install release demo lint clean
+.PHONY: check test test-engine test-unit test-full test-slow test-only test-install test-upgrade
 .PHONY: bench bench-build bench-compare bench-micro bench-floor bench-outage bench-deletes bench-growth bench-overload
 .PHONY: bench-commands bench-levels bench-scale bench-soak bench-tail
 
@@ -30,6 +33,9 @@ help: ## list the targets
 setup: setup-build setup-test ## install missing build and test dependencies
 
 setup-build: setup-compilers
+	@packaging/rocksdb/use.sh $(TARGET_DIR) --development
+
+setup-optimized: setup-compilers
 	@packaging/rocksdb/use.sh $(TARGET_DIR)
 
 # RocksDB needs a C++ compiler, and generating its bindings needs libclang.
@@ -41,9 +47,10 @@ setup-compilers:
 		|| [ -n "$$LIBCLANG_PATH" ] || missing="$$missing libclang-dev"; \
 	$(call install,$$missing)
 
-# The Redis compatibility tests use redis-cli and redis-py.
+# The Redis compatibility tests use redis-cli and redis-py, and the tests with a private network use ip.
 setup-test: setup-build
 	@missing=""; \
+	command -v ip >/dev/null || [ -x /sbin/ip ] || missing="$$missing iproute2"; \
 	command -v redis-cli >/dev/null || missing="$$missing redis-tools"; \
 	python3 -c 'import ensurepip, venv' >/dev/null 2>&1 || missing="$$missing python3 python3-venv"; \
 	$(call install,$$missing)
@@ -62,36 +69,34 @@ fi
 endef
 
 build: setup-build ## build tidewater and tidewater-bench for development
-	cargo build --bins
+	cargo build $(DEV) --bins
 
-fast: setup-build ## build both programs optimized and incrementally, in target/fast
+fast: setup-optimized ## build both programs optimized and incrementally, in target/fast
 	cargo build --profile fast --bins
 
-optimized: setup-build ## build both programs fully optimized, as benchmarks and installations use them
+optimized: setup-optimized ## build both programs fully optimized, as benchmarks and installations use them
 	cargo build --release --bins
 
-install: setup-build ## install both programs, fully optimized, in Cargo's bin directory (ARGS="--root DIR" for another)
+install: setup-optimized ## install both programs, fully optimized, in Cargo's bin directory (ARGS="--root DIR" for another)
 	cargo install --locked --path . --target-dir $(TARGET_DIR) $(ARGS)
 
-release: setup-build ## production build with profile-guided optimization (about an hour on two cores)
+release: setup-optimized ## production build with profile-guided optimization (about an hour on two cores)
 	deploy/release.sh $(TARGET_DIR)
 
 demo: setup-build ## load data into a three-node cluster, kill a node and watch it recover (a minute after the build)
-	cargo build --bin tidewater
+	cargo build $(DEV) --bin tidewater
 	$(TARGET_DIR)/debug/tidewater demo
+
+CLIPPY := cargo clippy --workspace $(DEV)
 
 lint: setup-build ## check formatting and run clippy with warnings denied
 	cargo fmt --all --check
-	cargo clippy --workspace --all-targets -- -D warnings
-	cargo clippy --test upgrade --test sim_full -- -D warnings
+	$(CLIPPY) --all-targets -- -D warnings
+	$(CLIPPY) --test upgrade --test sim_full -- -D warnings
 
 # The unit tests are a second compilation of the whole library. Optimizing it would take longer than it saves.
-UNIT_TESTS := cargo test --lib --config profile.dev.package.tidewater.opt-level=0
-# These suites only compute, so they run beside the others, on the CPU time that those leave while they wait.
-PURE_SUITES := properties sim
-ALL_SUITES := bench_smoke $(basename $(notdir $(wildcard tests/*.rs))) $(patsubst tests/%/main.rs,%,$(wildcard tests/*/main.rs))
-OTHER_SUITES := $(filter-out upgrade $(PURE_SUITES),$(ALL_SUITES))
-WHEN_IDLE = $(if $(shell chrt --idle 0 true 2>/dev/null && echo yes),chrt --idle 0,nice -n 19)
+export UNIT_TESTS := cargo test $(DEV) --lib --config profile.dev.package.tidewater.opt-level=0
+SUITES := cargo test -p tidewater-tests
 
 test-engine: setup-build ## after an edit: the unit tests of data, ring, wire, storage and node (ARGS selects some)
 	$(UNIT_TESTS) --features engine-tests $(ARGS)
@@ -99,25 +104,17 @@ test-engine: setup-build ## after an edit: the unit tests of data, ring, wire, s
 test-unit: setup-build ## the unit tests of all layers (ARGS selects some)
 	$(UNIT_TESTS) $(ARGS)
 
-check: setup-build ## before a commit: rustfmt, clippy on the library, unit tests, the architecture's rules and 40 seeds
-	cargo fmt --all --check
-	cargo clippy --lib -- -D warnings
-	$(UNIT_TESTS) --quiet
-	cargo test --quiet --test architecture
-	cargo run --quiet -- sim --swarm --seeds $(call fresh_seeds,40)
+check: ## before a commit: the linters and the default tests
+	@$(MAKE) --no-print-directory --jobs 1 lint test
 
-test: setup lint ## before landing, and in CI: all linters and the default suites
-	cargo test --no-run --bins $(addprefix --test ,$(PURE_SUITES) $(OTHER_SUITES))
-	$(UNIT_TESTS) --no-run
-	@$(MAKE) --no-print-directory --jobs 2 --output-sync test-pure test-others
+test: setup ## the default tests, with the time of each suite
+	@tests/run.sh default
 
-test-pure:
-	$(WHEN_IDLE) cargo test --no-fail-fast $(addprefix --test ,$(PURE_SUITES))
+test-slow: setup ## the tests that `make test` leaves out; CI runs both targets and the linters
+	@tests/run.sh slow
 
-test-others:
-	$(UNIT_TESTS)
-	cargo test --no-fail-fast --bins $(addprefix --test ,$(OTHER_SUITES))
-	cargo test --doc
+test-only: setup ## the tests whose names match a pattern, such as ARGS=redis::strings
+	@tests/run.sh only '$(value ARGS)'
 
 test-full: ## once for each finished piece of work: test-sim, test-upgrade and test-install
 	@$(MAKE) --no-print-directory --jobs 1 ARGS= test-sim test-upgrade test-install
@@ -125,15 +122,15 @@ test-full: ## once for each finished piece of work: test-sim, test-upgrade and t
 test-install: setup-build ## install from git and from a package archive, and run both installations
 	packaging/test-install.sh $(TARGET_DIR) $(ARGS)
 
-test-upgrade: setup-build ## upgrade a loaded cluster from each release, which is built from git history
-	first=$$(tests/upgrade/build-release.sh $(TARGET_DIR) 20b9660) && \
-	second=$$(tests/upgrade/build-release.sh $(TARGET_DIR) 428aa42) && \
-	third=$$(tests/upgrade/build-release.sh $(TARGET_DIR) 6b03212) && \
-	fourth=$$(tests/upgrade/build-release.sh $(TARGET_DIR) 91e5e12c) && \
-	TIDEWATER_20B9660=$$first TIDEWATER_428AA42=$$second TIDEWATER_6B03212=$$third TIDEWATER_91E5E12C=$$fourth \
-	cargo test $(ARGS) --test upgrade -- --nocapture --test-threads=1
+RELEASES := 20b9660 428aa42 6b03212 91e5e12c 542bf59b
 
-bench-build: setup-build
+test-upgrade: build ## upgrade a loaded cluster from each release, which is built from git history
+	for release in $(RELEASES); do \
+		program=$$(tests/upgrade/build-release.sh $(TARGET_DIR) $$release) && export TIDEWATER_$${release^^}="$$program" || exit 1; \
+	done; \
+	$(SUITES) $(ARGS) --test upgrade -- --nocapture --test-threads=1
+
+bench-build: setup-optimized
 	$(if $(filter release fast,$(PROFILE)),,$(error PROFILE must be release or fast, not '$(PROFILE)'))
 	cargo build --profile $(PROFILE) --bins
 

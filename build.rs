@@ -1,11 +1,15 @@
-//! Compiles Lua 5.1 with the string hash of `src/api/resp/lua/string_hash.h`.
+//! Compiles Lua 5.1 with the string hash of `src/api/resp/lua/string_hash.h`, and chooses a RocksDB library.
 
 use std::env;
+
+#[path = "packaging/rocksdb/link.rs"]
+mod rocksdb;
 
 const FOLDER: &str = "src/api/resp/lua";
 const HEADER: &str = "string_hash.h";
 
 fn main() {
+    rocksdb::main();
     println!("cargo:rerun-if-changed={FOLDER}/{HEADER}");
     // `lua_src` takes compiler flags only from the environment.
     let flags = format!("{} -I{FOLDER} -DLUA_USER_H=<{HEADER}>", env::var("CFLAGS").unwrap_or_default());

@@ -5,7 +5,7 @@ WEED ?= $(SEAWEEDFS)/bin/weed
 
 .PHONY: test-backup bench-backup
 
-test-backup: setup-build ## back up and restore with a directory and with a real S3 server (needs micromamba)
+test-backup: build ## back up and restore with a directory and with a real S3 server (needs micromamba)
 	@missing=""; \
 	command -v age >/dev/null || missing="$$missing age"; \
 	command -v curl >/dev/null || missing="$$missing curl"; \
@@ -14,8 +14,8 @@ test-backup: setup-build ## back up and restore with a directory and with a real
 	@command -v $(WEED) >/dev/null || { \
 		command -v micromamba >/dev/null || { echo "install micromamba, or set WEED to SeaweedFS's weed program"; exit 1; }; \
 		micromamba create --quiet --yes --prefix $(SEAWEEDFS) --channel conda-forge seaweedfs; }
-	cargo test $(ARGS) --test cluster --no-run
-	tests/backup/with-s3.sh $(WEED) cargo test $(ARGS) --test cluster backup:: -- --include-ignored
+	$(SUITES) $(ARGS) --test suites --no-run
+	tests/backup/with-s3.sh $(WEED) $(SUITES) $(ARGS) --test suites backup:: -- --include-ignored
 
 bench-backup: bench-build ## backup duration, recovery time and incremental size with a million keys (under 5 minutes)
 	tests/backup/measure.sh $(TARGET_DIR)/$(PROFILE)/tidewater

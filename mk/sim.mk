@@ -8,11 +8,12 @@ fresh_seeds = $(SOAK_FIRST)..$$(($(SOAK_FIRST) + $(1)))
 
 .PHONY: sim sim-soak test-sim
 
-sim: setup-build ## run `tidewater sim ARGS`, optimized and with assertions
+sim: setup-optimized ## run `tidewater sim ARGS`, optimized and with assertions
 	cargo run $(FAST_WITH_ASSERTIONS) -- sim $(ARGS)
 
-sim-soak: setup-build ## run 10,000 fresh swarm seeds of the simulator, optimized and with assertions (SOAK_SEEDS=N for fewer)
+sim-soak: setup-optimized ## run 10,000 fresh swarm seeds of the simulator, optimized and with assertions (SOAK_SEEDS=N for fewer)
 	cargo run $(FAST_WITH_ASSERTIONS) -- sim --swarm --seeds $(call fresh_seeds,$(SOAK_SEEDS)) $(ARGS)
 
-test-sim: setup-build ## run 2,730 new seeds with their coverage assertions, and detect every injected bug
-	cargo test $(FAST_WITH_ASSERTIONS) --test sim_full $(ARGS)
+# Selecting `tidewater` too enables its default features, as in the two targets above.
+test-sim: setup-optimized ## run 2,910 new seeds with their coverage assertions, and detect every injected bug
+	$(SUITES) -p tidewater $(FAST_WITH_ASSERTIONS) --test sim_full $(ARGS)

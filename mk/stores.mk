@@ -27,5 +27,5 @@ setup-stores:
 bench-stores: bench-build setup-stores ## lost writes and outages of Tidewater, Redis Cluster and etcd in one partition (5 minutes)
 	$(STORES_ROOT) env PATH="$(STORES_PATH)" $(BENCH) stores $(ARGS)
 
-test-stores: setup-build setup-stores ## test the comparison with real Redis and etcd servers (5 minutes; needs root)
-	PATH="$(STORES_PATH)" cargo test --test bench_smoke stores:: -- --ignored
+test-stores: build setup-stores ## test the comparison with real Redis and etcd servers (5 minutes; needs root)
+	PATH="$(STORES_PATH)" $(SUITES) --test suites bench_smoke::stores:: -- --ignored

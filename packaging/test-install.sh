@@ -14,7 +14,7 @@ sources=("${@:2}")
 # `make` names its build of RocksDB in the checkout's Cargo configuration, which does not apply outside the checkout.
 # The path must be the same as there, or Cargo would generate the bindings and compile their dependents again.
 if [ -z "${ROCKSDB_LIB_DIR:-}" ]; then
-	"$checkout/packaging/rocksdb/use.sh" "$CARGO_TARGET_DIR"
+	"$checkout/packaging/rocksdb/use.sh" "$CARGO_TARGET_DIR" --development
 	library=$(sed -n 's/^ROCKSDB_LIB_DIR *=[^"]*"\([^"]*\)".*/\1/p' "$checkout/.cargo/config.toml")
 	[ -n "$library" ] || { echo "cannot read ROCKSDB_LIB_DIR from .cargo/config.toml: set it in the environment" >&2; exit 1; }
 	[[ $library == /* ]] || library=$checkout/$library

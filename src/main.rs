@@ -5,12 +5,14 @@ use std::process::ExitCode;
 // RocksDB uses this allocator too. jemalloc reuses the most recently freed block first, while it is still in the CPU
 // cache. A `SET` takes 9 % less CPU than with mimalloc (which cycles through a whole page first) or glibc (which also
 // takes a lock when one thread frees another thread's allocation).
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 // Disables transparent huge pages: they increased a node's memory use without a measurable speed-up.
 // SAFETY: jemalloc reads its options from this symbol as a pointer to a NUL-terminated string. Its own definition of
 // the symbol is weak.
+#[cfg(feature = "jemalloc")]
 #[unsafe(export_name = "malloc_conf")]
 static ALLOCATOR_SETTINGS: &[u8; 10] = b"thp:never\0";
 

@@ -111,7 +111,7 @@ impl Source {
 }
 
 fn root() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
+    PathBuf::from(env!("REPOSITORY"))
 }
 
 fn walk(folder: &Path, found: &mut Vec<PathBuf>) {
@@ -382,6 +382,22 @@ fn every_file_is_declared_as_a_module() {
         };
         if !all.iter().any(|other| other.name == parent && declares(&other.text)) {
             violations.push(format!("src/{}: no `mod {module};` in {parent}: declare it or delete it", source.name));
+        }
+    }
+    check(violations);
+}
+
+#[test]
+fn code_asks_for_capabilities_instead_of_comparing_versions() {
+    let mut violations = Vec::new();
+    for source in sources().iter().filter(|source| !source.is_test()) {
+        // The released methods `has_version_8` and `has_version_9` are adapters.
+        for (at, line) in source.code().filter(|_| source.name != "api/backend.rs") {
+            let is_version = |word: &str| word.contains("_VERSION") && !word.contains("LATEST_VERSION");
+            let words: Vec<&str> = line.split(' ').collect();
+            if words.windows(2).any(|pair| ["<", "<=", ">", ">="].contains(&pair[0]) && is_version(pair[1])) {
+                violations.push(format!("src/{}:{at}: versions are compared; use ring::capability", source.name));
+            }
         }
     }
     check(violations);

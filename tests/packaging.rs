@@ -9,7 +9,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+const ROOT: &str = env!("REPOSITORY");
 
 fn cargo(args: &[&str]) -> String {
     let output =
@@ -89,9 +89,8 @@ fn archive_has_every_file_that_the_programs_need_and_no_benchmark_results() {
 fn each_subcommand_has_a_man_page() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let dir = scratch.path().join("man/man1");
-    let write_to = |dir: &Path| {
-        Command::new(env!("CARGO_BIN_EXE_tidewater")).arg("man-pages").arg(dir).output().expect("tidewater runs")
-    };
+    let write_to =
+        |dir: &Path| Command::new(crate::common::PROGRAM).arg("man-pages").arg(dir).output().expect("tidewater runs");
     assert!(write_to(&dir).status.success());
     for name in ["tidewater", "tidewater-get", "tidewater-doctor", "tidewater-layout-add", "tidewater-backup-create"] {
         let page = fs::read_to_string(dir.join(format!("{name}.1"))).expect(name);

@@ -15,11 +15,12 @@ env:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/setup
-      - run: make test
+      # Some tests mount file systems and create namespaces, and CI lets no test skip itself.
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" "CARGO_TARGET_DIR=$PWD/target" .ci/run
 
   programs:
     runs-on: ubuntu-24.04

@@ -1,4 +1,4 @@
-# `make test` on every push, and the slow suites every night.
+# `.ci/run` on every push, and the other suites every night.
 name: test
 
 on:
@@ -22,11 +22,12 @@ env:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/setup
-      - run: make test
+      # Some tests mount file systems and create namespaces, and CI lets no test skip itself.
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" "CARGO_TARGET_DIR=$PWD/target" .ci/run
 
   slow:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

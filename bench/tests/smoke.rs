@@ -11,7 +11,7 @@ use std::process::{Command, Output, Stdio};
 use results::{Health, Run, SideFigures};
 
 fn bench(line: &str) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_tidewater-bench"));
+    let mut command = Command::new(concat!(env!("PROGRAMS"), "/tidewater-bench"));
     command.args(shlex::split(line).expect("balanced quotes"));
     command
 }
@@ -375,7 +375,6 @@ fn each_developer_tool_has_its_own_help() {
 
 #[test]
 fn tidewater_bench_subcommand_runs_the_benchmark() {
-    let ended =
-        Command::new(env!("CARGO_BIN_EXE_tidewater")).args(["bench", "scenarios"]).output().expect("it was built");
+    let ended = Command::new(crate::common::PROGRAM).args(["bench", "scenarios"]).output().expect("it was built");
     assert!(ended.status.success() && String::from_utf8_lossy(&ended.stdout).contains("canonical"), "{ended:?}");
 }

@@ -34,7 +34,7 @@ fn clients_are_cut_off_with_their_host() {
     if !is_possible && run.code == Some(1) {
         let causes = ["need root", "package iproute2", "Not measured: ip "];
         assert!(causes.iter().any(|cause| run.output.contains(cause)), "{}", run.output);
-        return;
+        return crate::common::skip("this machine does not allow network namespaces");
     }
     let store = &run.results::<Value>(0)["stores"][0];
     let [minority, majority] = [0, 1].map(|side| &store["sides"][side]);

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Builds RocksDB as a static library from the sources that Cargo downloaded, unless CACHE_DIR already has that build,
-# and prints the directory of the library.
+# and prints the directory of the library. With --dry-run, the script only prints that directory.
 #
-#   packaging/rocksdb/build.sh CACHE_DIR
+#   packaging/rocksdb/build.sh CACHE_DIR [--dry-run]
 #
 # The build script of `librocksdb-sys` compiles 343 files one by one, and spends most of its time on the headers that
 # they share. This script includes the same files in a few large ones, as RocksDB's own unity build does.
@@ -28,7 +28,7 @@ mkdir -p "$cache"
 # Checkouts that share a target directory may start this script at the same time.
 exec 9>"$cache/lock"
 flock 9
-if [ -f "$library/librocksdb.a" ]; then
+if [ -f "$library/librocksdb.a" ] || [ "${2:-}" = --dry-run ]; then
 	echo "$library"
 	exit
 fi

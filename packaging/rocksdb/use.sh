@@ -1,7 +1,10 @@
 #!/usr/bin/env bash
 # Makes every cargo command in this checkout link the library that `build.sh` builds.
 #
-#   packaging/rocksdb/use.sh TARGET_DIR
+#   packaging/rocksdb/use.sh TARGET_DIR [--development]
+#
+# With --development, the script tries `prebuilt.sh` first, and leaves the compilation to the first optimized build.
+# `link.rs` chooses between the two libraries.
 #
 # The script writes `.cargo/config.toml`, which git ignores. Cargo applies its ROCKSDB_LIB_DIR only if the environment
 # has none. The library is copied into `.cargo`, so that it outlives `cargo clean`.
@@ -27,12 +30,24 @@ for file in "${folders[@]/%//config.toml}" "${folders[@]/%//config}"; do
 	fi
 done
 
-built=$("$here/build.sh" "$target/rocksdb")
+built=$("$here/build.sh" "$target/rocksdb" --dry-run)
 # The directory's name changes with the build, which makes Cargo link the programs again.
 copy=.cargo/rocksdb-$(basename "$built")
-if [ ! -f "$copy/librocksdb.a" ]; then
+if [ ! -d "$copy" ]; then
 	rm -rf .cargo/rocksdb-*
 	mkdir -p "$copy"
+fi
+
+has_prebuilt() {
+	[ ! -d "$copy/prebuilt" ] || return 0
+	libraries=$("$here/prebuilt.sh" "$target/rocksdb") &&
+		printf 'ROCKSDB_LIB_DIR= "$(dirname "$0")/../../packaging/rocksdb/use.sh" %q\n' "$target" >"$copy/compile.sh" &&
+		mkdir -p "$copy/prebuilt.partial" && cp -a "$libraries"/*.so* "$copy/prebuilt.partial" &&
+		mv "$copy/prebuilt.partial" "$copy/prebuilt"
+}
+
+if [ ! -f "$copy/librocksdb.a" ] && ! { [ "${2:-}" = --development ] && has_prebuilt; }; then
+	"$here/build.sh" "$target/rocksdb" >/dev/null
 	cp "$built/librocksdb.a" "$copy/partial"
 	mv "$copy/partial" "$copy/librocksdb.a"
 fi

@@ -1,6 +1,6 @@
 //! The interface between `node` and a storage engine.
 //!
-//! Every engine gives these guarantees, which `tests/suites` checks:
+//! Every engine gives these guarantees, which `tests/storage` checks:
 //!
 //! 1. **Order.** The keys of a space are ordered as byte strings. A scan visits them in that order, each once.
 //! 2. **Atomicity.** A batch is applied completely or not at all, across all spaces, even after a crash or a power cut.

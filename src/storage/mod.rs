@@ -14,7 +14,7 @@
 //! - `overlay`: lets a batch read its own writes before they are committed.
 //! - `fail_stop`: stops the store at its first error.
 //! - `damage`: keeps a corrupt store stopped across restarts.
-//! - `memory`, `rocks`: the engines. `tests/suites` runs the same cases against both.
+//! - `memory`, `rocks`: the engines. `tests/storage` runs the same cases against both.
 //! - `sparse_cache`: spares RocksDB scans the tombstones of deleted rows and index entries.
 //! - `torn_log`: repairs RocksDB's write-ahead logs before they are replayed.
 //! - `folder`: the data directory's owner, its lock and the clean-shutdown marker.

@@ -14,7 +14,7 @@ type Modules = BTreeMap<String, (String, String)>;
 type Graph<'a> = BTreeMap<&'a str, BTreeMap<&'a str, usize>>;
 
 fn read_modules(folder: &str, modules: &mut Modules) {
-    for entry in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(folder)).expect("a folder") {
+    for entry in fs::read_dir(Path::new(env!("REPOSITORY")).join("src").join(folder)).expect("a folder") {
         let entry = entry.expect("a readable entry");
         let name = format!("{folder}/{}", entry.file_name().to_string_lossy());
         if name.ends_with("/tests") || name.ends_with("/tests.rs") {

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use tokio::process::Command;
 
+use crate::cluster::layout::{assert_keys_are_kept, start};
 use crate::common::{
     Cluster, PROGRAM, Resp, WAIT_MAX, command, free_ports, output_within, run_test, told, until, until_page,
 };
-use crate::layout::{assert_keys_are_kept, start};
 
 const LONGEST: Duration = Duration::from_secs(150);
 
@@ -101,7 +101,7 @@ fn isolated(script: &str) -> Command {
 fn names_with_ipv6_addresses_form_a_cluster_without_listen_settings() {
     run_test(LONGEST, async {
         if !isolated("true").output().await.is_ok_and(|output| output.status.success()) {
-            return eprintln!("SKIPPED, NOT PROVED: IPv6 names, because this machine has no private IPv6 network");
+            return crate::common::skip("this machine has no private IPv6 network");
         }
         let cluster = Cluster::make(3).await;
         cluster.write("hosts", "::1 n1.test n2.test n3.test\n127.0.0.1 n3.test\n");

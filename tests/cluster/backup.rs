@@ -14,7 +14,7 @@ use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::list::End;
 use tidewater::devcluster::process::Signal;
 
-use crate::bad_input::SmallDisk;
+use crate::cluster::bad_input::SmallDisk;
 use crate::common::{
     Cluster, Collection, Dev, Load, WAIT_MAX, Workload, command, free_ports, output_of, run_test, told, until, within,
 };

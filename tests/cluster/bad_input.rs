@@ -413,9 +413,7 @@ impl SmallDisk {
         match mounted {
             Ok(output) if output.status.success() => Some(Self { folder }),
             other => {
-                eprintln!(
-                    "SKIPPED, NOT PROVED: what happens on a full disk, for no tmpfs can be mounted here: {other:?}"
-                );
+                crate::common::skip(&format!("simulating a full disk needs permission to mount a tmpfs: {other:?}"));
                 None
             }
         }

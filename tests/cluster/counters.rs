@@ -6,8 +6,8 @@ use tidewater::Client;
 use tidewater::data::id::Incarnation;
 use tidewater::data::row::Row;
 
+use crate::cluster::recovery::finalized_cluster;
 use crate::common::{Cluster, WAIT_MAX, run_test};
-use crate::recovery::finalized_cluster;
 
 const LONGEST: Duration = Duration::from_secs(180);
 const INCREMENTS: [&str; 3] = ["INCR string", "HINCRBY hash field 1", "ZINCRBY sorted 1 member"];

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidewater::data::id::Namespace;
 
-use crate::commands::asked;
+use crate::cluster::commands::asked;
 use crate::common::{Cluster, WAIT_MAX, run_test, told, until};
 
 const LONGEST: Duration = Duration::from_secs(180);

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::cluster::observability::start_with;
 use crate::common::{WAIT_MAX, run_test, told, until};
-use crate::observability::start_with;
 
 /// Returns the problems that the check `name` reported as failures.
 fn failures(report: &Value, name: &str) -> Vec<String> {

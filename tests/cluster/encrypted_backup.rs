@@ -6,7 +6,7 @@ use std::process::Command;
 
 use age::secrecy::ExposeSecret as _;
 
-use crate::backup::{
+use crate::cluster::backup::{
     DIRECTORY, LONGEST, create, destroy, files_in, id, noise, restore, restore_line, s3_settings, start,
 };
 use crate::common::{Cluster, WAIT_MAX, run_test, within};

@@ -9,9 +9,9 @@ use serde_json::json;
 use tidewater::client::Feed;
 use tidewater::{Client, ErrorKind};
 
-use crate::backup::{self, DIRECTORY, LONGEST};
+use crate::cluster::backup::{self, DIRECTORY, LONGEST};
+use crate::cluster::http_api::client::Http;
 use crate::common::{Cluster, WAIT_MAX, run_test, told, until, until_some, within};
-use crate::http_api::client::Http;
 
 async fn start() -> (Cluster, Client) {
     let cluster = Cluster::make_for_joiner(3).await.with("", "lanes = 2").with("layout", "partitions = 16");

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use crate::cluster::levels;
 use crate::common::{Resp, run_test};
-use crate::levels;
 
 async fn deliver(resp: &mut Resp) -> String {
     resp.flat("XREADGROUP GROUP g ada STREAMS tasks >").await.join(" ")

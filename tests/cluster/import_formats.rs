@@ -6,7 +6,7 @@ use std::time::Duration;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-use crate::commands::asked;
+use crate::cluster::commands::asked;
 use crate::common::{Cluster, output_of, run_test, told};
 
 const LONGEST: Duration = Duration::from_secs(60);

@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
+use crate::cluster::stream_copies;
 use crate::common::{Cluster, Resp, WAIT_MAX, free_ports, output_of, run_test, told, until};
-use crate::stream_copies;
 
 const LONGEST: Duration = Duration::from_secs(180);
 

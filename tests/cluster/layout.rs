@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tidewater::data::consistency::{Consistency, Level};
 
-use crate::bad_input::SmallDisk;
+use crate::cluster::bad_input::SmallDisk;
 use crate::common::{Cluster, LATEST_VERSION, WAIT_MAX, free_ports, run_test, told, until};
 
 const LONGEST: Duration = Duration::from_secs(240);

@@ -14,8 +14,8 @@ use tidewater::client::{TermsError, WithProof};
 use tidewater::data::op::SetExpiry;
 use tidewater::{Client, ClientOptions, ErrorKind};
 
+use crate::cluster::http_api::client::Http;
 use crate::common::{Cluster, WAIT_MAX};
-use crate::http_api::client::Http;
 
 /// Starts three nodes with two lanes each, and waits until they have the latest cluster version and are in sync.
 pub async fn start() -> (Cluster, Client) {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::cluster::layout::{assert_keys_are_kept, members, start};
 use crate::common::{Cluster, free_ports, run_test, told};
-use crate::layout::{assert_keys_are_kept, members, start};
 
 const LONGEST: Duration = Duration::from_secs(240);
 

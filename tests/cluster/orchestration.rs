@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tokio::process::Child;
 
-use crate::backup::noise;
+use crate::cluster::backup::noise;
+use crate::cluster::layout::members;
+use crate::cluster::observability::start_with;
 use crate::common::{Cluster, Output, Resp, WAIT_MAX, command, output_of, run_test, told, until, until_page};
-use crate::layout::members;
-use crate::observability::start_with;
 
 const LONGEST: Duration = Duration::from_secs(180);
 const CATCH_UP_MAX: Duration = Duration::from_secs(60);
@@ -58,8 +58,9 @@ fn a_rollout_that_replaces_every_disk_and_waits_for_the_probe_keeps_every_key() 
 fn a_new_cluster_is_found_in_its_directory_and_names_the_member_that_it_waits_for() {
     run_test(LONGEST, async {
         let mut cluster = Cluster::make(3).await;
-        cluster.edit_settings(1, "[http]\n", "[http]\nhosts = ['test']\n");
         cluster.restart(1).await;
+        let refusal = cluster.run("backup create").await.err;
+        assert!(refusal.contains("new cluster waits for a member") && !refusal.contains("finalize"), "{refusal}");
         cluster.restart(3).await;
         cluster.until_connected(&[1, 3]).await;
         std::os::unix::fs::symlink("data", cluster.path().join("tidewater-data")).unwrap();
@@ -74,16 +75,11 @@ fn a_new_cluster_is_found_in_its_directory_and_names_the_member_that_it_waits_fo
             let text = out + &err;
             assert!(code == 1 && text.contains("cluster waits for n2") && !text.contains("finalize"), "{text}");
         }
-        let (mut resp, mut errors) = (cluster.resp(1).await, Vec::new());
+        let mut resp = cluster.resp(1).await;
         until("n1 has the access rules", WAIT_MAX, async || !resp.line("GET key").await.starts_with('-')).await;
-        for line in ["LPUSH list a", "SELECT 1", "EVAL return(1) 1 key", "TW.WITH SERIAL yes -- GET key"] {
-            errors.push(resp.line(line).await);
-        }
-        errors.push(cluster.page(1, "/v1/kv/key?serial=yes").await.1);
-        errors.push(run("backup create").await.err);
-        for text in errors {
-            assert!(text.contains("new cluster waits for a member") && !text.contains("finalize"), "{text}");
-        }
+        resp.run_all(&["LPUSH list a", "SELECT 1", "EVAL return(1) 1 key"]).await;
+        let refusal = resp.line("CONFIG SET notify-keyspace-events KEA").await;
+        assert!(refusal.contains("new cluster waits for a member"), "{refusal}");
     });
 }
 

@@ -5,9 +5,9 @@ use tidewater::client::WithProof;
 use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::id::Namespace;
 
+use crate::cluster::http_api::client::Http;
+use crate::cluster::levels::start;
 use crate::common::{WAIT_MAX, until};
-use crate::http_api::client::Http;
-use crate::levels::start;
 
 const ADD: &str = "policy add --db 0 --prefix lock: --serial";
 

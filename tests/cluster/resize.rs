@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde_json::Value;
 use tidewater::data::consistency::Consistency;
 
+use crate::cluster::layout::{members, show};
 use crate::common::{Cluster, Collection, LATEST_VERSION, Load, WAIT_MAX, Workload, run_test, told, until};
-use crate::layout::{members, show};
 
 const LONGEST: Duration = Duration::from_secs(300);
 const CLIENTS: u32 = 4;

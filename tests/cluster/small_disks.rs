@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
-use crate::backup::noise;
-use crate::bad_input::SmallDisk;
+use crate::cluster::backup::noise;
+use crate::cluster::bad_input::SmallDisk;
 use crate::common::{Cluster, WAIT_MAX, run_test, until};
 
 const DISK_MIB: u64 = 600;

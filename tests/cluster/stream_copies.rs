@@ -4,10 +4,10 @@ use std::fs;
 
 use serde_json::json;
 
-use crate::backup::{self, DIRECTORY, LONGEST};
+use crate::cluster::backup::{self, DIRECTORY, LONGEST};
+use crate::cluster::http_api::client::Http;
+use crate::cluster::levels;
 use crate::common::{Cluster, Resp, WAIT_MAX, run_test, told};
-use crate::http_api::client::Http;
-use crate::levels;
 
 async fn connect(cluster: &Cluster, number: u16) -> Resp {
     let mut resp = cluster.resp(number).await;

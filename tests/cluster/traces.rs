@@ -12,9 +12,9 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
+use crate::cluster::http_api::client::Http;
+use crate::cluster::observability::start_with;
 use crate::common::{Cluster, WAIT_MAX, run_test, until};
-use crate::http_api::client::Http;
-use crate::observability::start_with;
 
 const LONGEST: Duration = Duration::from_secs(120);
 /// The span of the client, which is the parent of a node's first span.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 
-use crate::commands::asked;
+use crate::cluster::commands::asked;
 use crate::common::{Cluster, WAIT_MAX, output_of, run_test, send_signal, told, until, within};
 
 const LONGEST: Duration = Duration::from_secs(60);

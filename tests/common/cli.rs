@@ -9,7 +9,7 @@ use tokio::process::Command;
 
 use super::Cluster;
 
-pub const PROGRAM: &str = env!("CARGO_BIN_EXE_tidewater");
+pub const PROGRAM: &str = concat!(env!("PROGRAMS"), "/tidewater");
 /// The time limit of a command that may wait for the cluster, for example for a layout change.
 const OPERATION_MAX: Duration = Duration::from_secs(150);
 

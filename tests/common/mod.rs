@@ -4,7 +4,7 @@
 //! commands against them. `load` writes to a cluster from `workers`, and `ledger` audits those writes. `dev`
 //! runs `tidewater dev`.
 
-// Each suite compiles this module, and uses only a part of it.
+// Each test program compiles this module, and uses only a part of it.
 #![allow(dead_code, unused_imports)]
 
 mod cli;
@@ -15,6 +15,7 @@ mod ledger;
 mod load;
 mod observe;
 mod setup;
+mod skip;
 mod wait;
 mod workers;
 
@@ -25,5 +26,6 @@ pub use dev::Dev;
 pub use load::{Collection, Load, Workload};
 pub use observe::{LATEST_VERSION, until_page};
 pub use setup::free_ports;
+pub use skip::skip;
 pub use wait::{WAIT_MAX, run_test, until, until_some, within};
 pub use workers::{Rounds, Workers};

@@ -82,6 +82,12 @@ impl Cluster {
         self
     }
 
+    /// Releases the test lock, for a cluster that outlives its test.
+    pub fn without_test_lock(mut self) -> Self {
+        self._lock = Box::new(());
+        self
+    }
+
     /// Enables fault injection.
     pub fn with_faults(mut self) -> Self {
         self.local.allow_faults = true;

@@ -6,7 +6,7 @@
 //! A backup holds no certificates, so the test issues new ones. Every expiry is in the past or in the year 2200, and
 //! the test retries no operation ID, so the age of the backup does not matter.
 
-use crate::sample_cluster::{SampleCluster, verify_backup};
+use crate::compat::sample_cluster::{SampleCluster, verify_backup};
 
 /// The expiry of every key with a TTL: 1 January 2200.
 pub const EXPIRY_MS: &str = "7258118400000";

@@ -44,7 +44,7 @@ use tidewater::storage::{Batch, MemoryStore, Space, Storage};
 use tidewater::wire::codec;
 use tidewater::wire::frame::FrameWriter;
 
-use crate::release::{assert_matches, from_hex, read, to_hex};
+use crate::compat::release::{assert_matches, from_hex, read, to_hex};
 
 /// Decodes `bytes` as a `T`, and returns the value re-encoded and as JSON.
 fn round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<(String, String), String> {

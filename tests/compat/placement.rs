@@ -8,7 +8,7 @@ use tidewater::ring::layout::{Layout, Member};
 use tidewater::ring::slot;
 use tidewater::ring::table::Table;
 
-use crate::release::assert_matches;
+use crate::compat::release::assert_matches;
 
 /// Builds a layout with members `n1`, `n2`, ... from `(zone, weight)` pairs.
 pub fn layout(replicas: u8, partitions: u16, members: &[(&str, u32)]) -> Layout {

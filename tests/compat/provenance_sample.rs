@@ -11,8 +11,8 @@ use tidewater::data::path::{Component, parse_row_key};
 use tidewater::node::replica::inspect;
 use tidewater::storage::{DataFolder, RocksOptions, RocksStore, Space, Storage};
 
-use crate::backup::EXPIRY_MS;
-use crate::sample_cluster::{SampleCluster, copy_of, verify_backup};
+use crate::compat::backup::EXPIRY_MS;
+use crate::compat::sample_cluster::{SampleCluster, copy_of, verify_backup};
 
 const STORE: &str = "store-323194ab";
 const BACKUP_10: &str = "backup-c638311f";

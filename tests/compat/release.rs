@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// Cargo runs integration tests in the package root, so the path is relative to it.
 pub fn path(name: &str) -> PathBuf {
-    Path::new("tests/compat/release").join(name)
+    Path::new(env!("REPOSITORY")).join("tests/compat/release").join(name)
 }
 
 pub fn read(name: &str) -> String {

@@ -14,8 +14,8 @@ use tidewater::data::id::Namespace;
 use tidewater::data::path::parse_row_key;
 use tidewater::storage::{DataFolder, RocksOptions, RocksStore, Space, Storage};
 
-use crate::backup::{EXPIRY_MS, check_contents};
-use crate::sample_cluster::{SampleCluster, copy_of, verify_backup};
+use crate::compat::backup::{EXPIRY_MS, check_contents};
+use crate::compat::sample_cluster::{SampleCluster, copy_of, verify_backup};
 
 const STORE: &str = "store-91e5e12c";
 const BACKUP: &str = "backup-91e5e12c";
@@ -57,7 +57,7 @@ const WRITES: &[(&str, &str, &str)] = &[
 #[tokio::test]
 async fn a_node_serves_everything_in_the_store() {
     let cluster = SampleCluster::open(STORE).await;
-    check(&cluster).await;
+    check(&cluster, 8).await;
     let marker = fs::read_to_string(cluster.folder.path().join("n1/tidewater.toml")).unwrap();
     assert!(marker.contains("format = 9\n"), "{marker}");
     cluster.kill().await;
@@ -86,7 +86,7 @@ fn the_store_holds_votes_and_stored_replies() {
 #[tokio::test]
 async fn a_cluster_restored_from_the_backup_serves_everything() {
     let cluster = SampleCluster::restore(BACKUP).await;
-    check(&cluster).await;
+    check(&cluster, 8).await;
     cluster.kill().await;
 }
 
@@ -95,8 +95,9 @@ async fn the_backup_passes_verification() {
     verify_backup(BACKUP).await;
 }
 
-async fn check(cluster: &SampleCluster) {
-    check_record(cluster).await;
+/// Checks the contents of a sample with this cluster version, and then writes to some of its keys.
+pub async fn check(cluster: &SampleCluster, version: u64) {
+    check_record(cluster, version).await;
     check_contents(cluster).await;
     for mut resp in cluster.connect().await {
         resp.expect(READS).await;
@@ -111,9 +112,9 @@ async fn check(cluster: &SampleCluster) {
 }
 
 /// Checks that the cluster has kept its version, its circles and its policies.
-async fn check_record(cluster: &SampleCluster) {
+async fn check_record(cluster: &SampleCluster, version: u64) {
     let status: Value = serde_json::from_str(&cluster.cli("status --output json").await).expect("JSON");
-    assert_eq!(status["cluster_version"], 8);
+    assert_eq!(status["cluster_version"], version);
     assert_eq!(status["nodes"][0]["counters"]["cluster_circles"], 1);
     let listed: Value = serde_json::from_str(&cluster.cli("policy list --output json").await).expect("JSON");
     let policies = json!([

@@ -4,12 +4,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use tempfile::TempDir;
+use tidewater::Client;
 
-use crate::common::{Cluster, PROGRAM, command, output_within, until_some};
-use crate::resp::Resp;
+use crate::common::{Cluster, Output, PROGRAM, command, output_within, until_some};
+use crate::compat::resp::Resp;
 
 /// The time limit for any one step.
-const WAIT_MAX: Duration = Duration::from_secs(120);
+pub const WAIT_MAX: Duration = Duration::from_secs(120);
 
 /// The cluster `compat`, with 8 partitions and new certificates. Dropping it kills the nodes.
 pub struct SampleCluster {
@@ -26,18 +27,39 @@ impl SampleCluster {
 
     /// Like [`Self::restore`], for a backup of `count` nodes.
     pub async fn restore_members(sample: &str, count: u16) -> Self {
-        let cluster = Self::configure(copy_of(sample), count, 2).await;
-        std::os::unix::fs::symlink(cluster.folder.path().join("backups"), cluster.nodes.path().join("backups"))
-            .unwrap();
-        for number in 1..=count {
-            cluster.cli(&format!("restore --config data/n{number}/node.toml --from backups --restore-id compat")).await;
+        Self::configure(copy_of(sample), count, 2).await.restore_and_start("").await
+    }
+
+    /// Like [`Self::restore`], for a backup whose key is in the sample's file `key_file`.
+    pub async fn restore_encrypted(sample: &str, key_file: &str) -> Self {
+        let cluster = Self::configure(copy_of(sample), 3, 2).await;
+        cluster.link(key_file);
+        cluster.restore_and_start(&format!("--key-file {key_file}")).await
+    }
+
+    async fn restore_and_start(self, flags: &str) -> Self {
+        self.link("backups");
+        for number in 1..=self.nodes.local.plan.nodes {
+            let line = format!("restore --config data/n{number}/node.toml --from backups --restore-id compat {flags}");
+            self.cli(line.trim_end()).await;
         }
-        cluster.start().await
+        self.start().await
+    }
+
+    /// Links a file or directory of the sample into the working directory of the subcommands.
+    fn link(&self, name: &str) {
+        std::os::unix::fs::symlink(self.folder.path().join(name), self.nodes.path().join(name)).unwrap();
     }
 
     /// Starts the only member of a cluster on its data directory `n1`.
     pub async fn open(sample: &str) -> Self {
         Self::open_replicas(sample, 1).await
+    }
+
+    /// Like [`Self::open`], with further top-level lines in the node's settings.
+    pub async fn open_with(sample: &str, settings: &str) -> Self {
+        let Self { nodes, folder } = Self::configure(copy_of(sample), 1, 1).await;
+        Self { nodes: nodes.with("", settings), folder }.start().await
     }
 
     /// Starts `count` members, each of which owns every partition, on their data directories.
@@ -69,6 +91,10 @@ impl SampleCluster {
         self.nodes.cli().run(line).await.expect(0).out
     }
 
+    pub async fn client(&self) -> Client {
+        self.nodes.client().await
+    }
+
     /// Returns a new connection to each node.
     pub async fn connect(&self) -> Vec<Resp> {
         let mut connections = Vec::new();
@@ -87,14 +113,18 @@ impl SampleCluster {
 
 /// Checks every file's hash in a sample backup, and every row against the digests that the release recorded.
 pub async fn verify_backup(sample: &str) {
-    let (folder, mut verify) =
-        (copy_of(sample), command("backup verify --restore --from backups --scratch .".split(' ')));
-    output_within(WAIT_MAX, verify.current_dir(folder.path())).await.expect(0);
+    run_in_copy_of(sample, "backup verify --restore --from backups --scratch .").await.expect(0);
+}
+
+/// Runs a subcommand that needs no cluster in a temporary copy of a sample.
+pub async fn run_in_copy_of(sample: &str, line: &str) -> Output {
+    let (folder, mut program) = (copy_of(sample), command(line.split(' ')));
+    output_within(WAIT_MAX, program.current_dir(folder.path())).await
 }
 
 /// Returns a temporary copy of a directory in `tests/compat`.
 pub fn copy_of(sample: &str) -> TempDir {
     let folder = tempfile::tempdir().unwrap();
-    crate::store::copy(&Path::new("tests/compat").join(sample), folder.path());
+    crate::compat::store::copy(&Path::new(env!("REPOSITORY")).join("tests/compat").join(sample), folder.path());
     folder
 }

@@ -14,8 +14,8 @@ use tidewater::data::id::Namespace;
 use tidewater::data::path::parse_row_key;
 use tidewater::storage::{DataFolder, RocksOptions, RocksStore, Space, Storage};
 
-use crate::backup::{EXPIRY_MS, check_contents};
-use crate::sample_cluster::{SampleCluster, copy_of, verify_backup};
+use crate::compat::backup::{EXPIRY_MS, check_contents};
+use crate::compat::sample_cluster::{SampleCluster, copy_of, verify_backup};
 
 /// Each sample store, with its cluster version and store format.
 const STORES: &[(&str, u64, u64)] = &[

@@ -35,7 +35,7 @@ use tidewater::ring::table::Table;
 use tidewater::storage::{DataFolder, RocksOptions, RocksStore, Space, Storage};
 use tidewater::wire::codec;
 
-use crate::release;
+use crate::compat::release;
 
 const CLUSTER: &str = "compat";
 const PARTITIONS: u16 = 8;
@@ -140,7 +140,7 @@ async fn a_node_serves_everything_in_a_format_8_store() {
 
 async fn check_finalized_store(sample: &str, cluster_version: u64, layout: u64) {
     let directory = tempfile::tempdir().unwrap();
-    copy(&Path::new("tests/compat").join(sample), &directory.path().join("n1"));
+    copy(&Path::new(env!("REPOSITORY")).join("tests/compat").join(sample), &directory.path().join("n1"));
     let [config, ..] = configs(directory.path());
     let n1 = Host::start(&config).await.expect("the finalized store opens");
     let status = n1.handle().status().await;
@@ -224,7 +224,7 @@ fn prefix(layout: &Layout, name: &str, owners: [u16; 2]) -> String {
 
 /// Configures the three nodes with new certificates and free loopback ports.
 fn configs(directory: &Path) -> [NodeConfig; 3] {
-    let mut layout = crate::placement::layout(2, PARTITIONS, &[("a", 1); 3]);
+    let mut layout = crate::compat::placement::layout(2, PARTITIONS, &[("a", 1); 3]);
     let sockets = [(); 3].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
     for (member, socket) in layout.members.iter_mut().zip(&sockets) {
         member.quic = socket.local_addr().unwrap().to_string();

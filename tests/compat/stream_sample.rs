@@ -2,7 +2,7 @@
 //!
 //! A new cluster of one node with 8 partitions ran `version-9/streams-11/commands.txt`, and was killed with SIGKILL.
 
-use crate::sample_cluster::SampleCluster;
+use crate::compat::sample_cluster::SampleCluster;
 
 /// The additions need the stored heads, and the deliveries need the cursors and the dot index.
 const STEPS: &[(&str, &str)] = &[

@@ -2,7 +2,7 @@
 
 use std::net::{Shutdown, TcpStream};
 
-use crate::harness::{Cluster, assert_starts, encode, until};
+use crate::redis::harness::{Cluster, assert_starts, encode, until};
 
 /// Writes values that `check_kept` verifies after the test.
 fn keep(cluster: &Cluster, prefix: &str) {

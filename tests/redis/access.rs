@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::harness::{Cluster, Resp, until};
+use crate::redis::harness::{Cluster, Resp, until};
 
 const NO_AUTH: &str = "-NOAUTH Authentication required.";
 const WRONG_PASSWORD: &str = "-WRONGPASS invalid username-password pair or user is disabled.";

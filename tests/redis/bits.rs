@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::harness::{Cluster, op_id};
+use crate::redis::harness::{Cluster, op_id};
 
 #[test]
 fn bits_are_set_counted_found_and_combined() {

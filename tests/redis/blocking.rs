@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidewater::devcluster::process::Signal;
 
-use crate::harness::{Cluster, Resp, assert_starts, until};
+use crate::redis::harness::{Cluster, Resp, assert_starts, until};
 
 /// Sends a command, and waits until it blocks. Returns the connection's ID.
 fn block(resp: &mut Resp, observer: &mut Resp, command: &str) -> String {

@@ -1,6 +1,6 @@
 //! Typical use of redis-py and redis-benchmark.
 
-use crate::harness::Cluster;
+use crate::redis::harness::Cluster;
 
 #[test]
 fn redis_py() {

@@ -1,7 +1,7 @@
 //! Set and hash commands return the same replies as Redis, including edge cases.
 
-use crate::harness::Cluster;
-use crate::tables::{EMPTY, NIL, NOT_INTEGER, SYNTAX, WRONG_TYPE};
+use crate::redis::harness::Cluster;
+use crate::redis::tables::{EMPTY, NIL, NOT_INTEGER, SYNTAX, WRONG_TYPE};
 
 const NOT_POSITIVE: &str = "(error) ERR value is out of range, must be positive";
 

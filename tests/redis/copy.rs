@@ -1,7 +1,7 @@
 //! `RENAME`, `COPY`, `MOVE`, `SMOVE` and `SETRANGE`.
 
-use crate::harness::Cluster;
-use crate::tables::WRONG_TYPE;
+use crate::redis::harness::Cluster;
+use crate::redis::tables::WRONG_TYPE;
 
 #[test]
 fn rename_and_copy_keep_the_type_and_the_expiry() {

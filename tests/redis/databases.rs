@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use crate::harness::{Cluster, Resp, until};
+use crate::redis::harness::{Cluster, Resp, until};
 
 fn in_database(cluster: &Cluster, node: u16, database: u16) -> Resp {
     cluster.resp(node).after(&format!("SELECT {database}"))

@@ -1,12 +1,12 @@
 //! Cluster clients move away from a node that is cut off from its peers.
 
-use crate::harness::{Cluster, assert_starts, until};
+use crate::redis::harness::{Cluster, assert_starts, until};
 
 /// Cuts n1 off while a redis-py cluster client is connected, and returns the error that n1 then gives a plain client.
 fn fail_over(resp_settings: &str) -> String {
     let cluster = Cluster::start_with_faults(resp_settings);
     let (nodes, tls) = (cluster.nodes.local.addresses().join(","), cluster.nodes.local.tls_dir().display().to_string());
-    let program = env!("CARGO_BIN_EXE_tidewater");
+    let program = crate::common::PROGRAM;
     let cut = [program, "faults", "cut", "n1", "n2,n3", "--for", "120s", "--connect", &nodes, "--tls-dir", &tls];
     let output = cluster.python("failover.py", &cut);
     assert!(output.starts_with("recovered after"), "{output}");

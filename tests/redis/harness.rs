@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use tidewater::devcluster::Resizer;
@@ -12,7 +12,7 @@ use tokio::runtime::Runtime;
 
 use crate::common;
 pub use crate::common::encode;
-pub use crate::resp::{Resp, assert_starts, op_id};
+pub use crate::redis::resp::{Resp, assert_starts, op_id};
 
 /// The time after which an operation counts as hung. The longest, an `LTRIM` of 100,000 elements, can take half a minute
 /// on a slow and busy machine.
@@ -30,17 +30,20 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Returns the cluster shared by tests that use their own key prefixes. It runs while any test holds it.
+    /// Returns the cluster shared by tests that use their own key prefixes. It runs until the test program exits.
     ///
     /// A test that writes several MiB at once needs its own cluster: such a write can stall a development build until a takeover.
     pub fn shared() -> Arc<Self> {
-        static SHARED: Mutex<Weak<Cluster>> = Mutex::new(Weak::new());
-        let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
-        shared.upgrade().unwrap_or_else(|| {
-            let cluster = Arc::new(Self::start(""));
-            *shared = Arc::downgrade(&cluster);
-            cluster
-        })
+        static SHARED: Mutex<Option<Arc<Cluster>>> = Mutex::new(None);
+        extern "C" fn stop() {
+            SHARED.lock().unwrap_or_else(PoisonError::into_inner).take();
+        }
+        let start = || {
+            // SAFETY: `stop` takes no arguments, and uses only a static.
+            assert_eq!(unsafe { libc::atexit(stop) }, 0);
+            Arc::new(Self::launch(NODES, common::Cluster::without_test_lock).ready())
+        };
+        SHARED.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(start).clone()
     }
 
     /// Starts a cluster with extra lines in the `[resp]` section of each node's configuration.
@@ -136,7 +139,7 @@ impl Cluster {
     /// Runs a Python script from this directory, passing the node addresses and then `arguments`.
     pub fn python(&self, script: &str, arguments: &[&str]) -> String {
         let python = std::env::var_os("TIDEWATER_PYTHON").unwrap_or_else(|| "python3".into());
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/redis").join(script);
+        let script = Path::new(env!("REPOSITORY")).join("tests/redis").join(script);
         let addresses = (1..=NODES).map(|number| OsStr::new(self.address(number)));
         let all = std::iter::once(script.as_os_str()).chain(addresses).chain(arguments.iter().map(OsStr::new));
         self.run(&python, all, "")

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::harness::{Cluster, Resp};
-use crate::tables::{NOT_INTEGER, SYNTAX};
+use crate::redis::harness::{Cluster, Resp};
+use crate::redis::tables::{NOT_INTEGER, SYNTAX};
 
 #[test]
 fn keys_come_and_go() {
@@ -144,7 +144,7 @@ fn scans_reject_invalid_arguments() {
 fn scans_over_all_keys() {
     let cluster = Cluster::start("");
     let mut first = cluster.resp(1).after("TW.CONSISTENCY WRITE all");
-    crate::harness::until("all owners acknowledge", || first.line("SET walk:0 v") == "+OK");
+    crate::redis::harness::until("all owners acknowledge", || first.line("SET walk:0 v") == "+OK");
     for number in 1..300 {
         assert_eq!(first.line(&format!("SET walk:{number} v")), "+OK");
     }
@@ -153,7 +153,7 @@ fn scans_over_all_keys() {
     }
     assert_eq!(first.line("DEL walk:s0 walk:s1"), ":2");
     assert_eq!(first.line("PEXPIRE walk:s2 1"), ":1");
-    crate::harness::until("it is gone", || first.line("EXISTS walk:s2") == ":0");
+    crate::redis::harness::until("it is gone", || first.line("EXISTS walk:s2") == ":0");
 
     let wanted: BTreeSet<String> =
         (0..300).map(|number| number.to_string()).chain((3..50).map(|number| format!("s{number}"))).collect();

@@ -1,6 +1,6 @@
 //! List commands that do not block.
 
-use crate::harness::{Cluster, assert_starts, op_id};
+use crate::redis::harness::{Cluster, assert_starts, op_id};
 
 #[test]
 fn list_commands_reply_as_redis_does() {

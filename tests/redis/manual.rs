@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::harness::Cluster;
+use crate::redis::harness::Cluster;
 
 /// One command of an example and its expected output.
 #[derive(PartialEq, Debug)]
@@ -57,7 +57,7 @@ fn find_pages(directory: &Path, pages: &mut Vec<PathBuf>) {
 
 #[test]
 fn examples_in_the_manual_print_the_replies_shown() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = Path::new(env!("REPOSITORY"));
     let mut pages = vec![root.join("README.md")];
     find_pages(&root.join("docs"), &mut pages);
     let (mut checked, mut failures) = (0, Vec::new());

@@ -1,6 +1,6 @@
 //! Keyspace notifications across nodes.
 
-use crate::harness::{Cluster, assert_starts, block_on, until};
+use crate::redis::harness::{Cluster, assert_starts, block_on, until};
 
 const SET: &str = "CONFIG SET notify-keyspace-events";
 

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::io::Write as _;
 
-use crate::harness::{Cluster, Resp, encode};
+use crate::redis::harness::{Cluster, Resp, encode};
 
 /// Sends `bytes` on another thread while reading, and returns the replies.
 fn pipelined(resp: &mut Resp, bytes: Vec<u8>, answers: usize) -> Vec<String> {

@@ -2,7 +2,7 @@
 
 use std::io::Read as _;
 
-use crate::harness::{Cluster, encode, until};
+use crate::redis::harness::{Cluster, encode, until};
 
 #[test]
 fn messages_from_every_node_arrive_in_the_order_of_each_publisher() {

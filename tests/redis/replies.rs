@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tidewater::devcluster::process::Signal;
 
-use crate::harness::{Cluster, Resp, assert_starts, op_id, until};
+use crate::redis::harness::{Cluster, Resp, assert_starts, op_id, until};
 
 /// Returns a hash tag whose first owner is the node `name`.
 fn tag_of(resp: &mut Resp, name: &str) -> String {

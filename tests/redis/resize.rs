@@ -2,7 +2,7 @@
 
 use tidewater::devcluster::Resizer;
 
-use crate::harness::{Cluster, block_on, until};
+use crate::redis::harness::{Cluster, block_on, until};
 
 #[test]
 fn redis_py_follows_the_replacement_of_its_only_seed() {

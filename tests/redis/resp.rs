@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Read, Write as _};
 use std::net::TcpStream;
 
-use crate::harness::{TIMEOUT, encode};
+use crate::redis::harness::{TIMEOUT, encode};
 
 /// A minimal RESP client that can send arbitrary bytes.
 pub struct Resp {

@@ -1,6 +1,6 @@
 //! Commands of several steps that are repeated with their `TW.ID`.
 
-use crate::harness::{Cluster, Resp, assert_starts, op_id, until};
+use crate::redis::harness::{Cluster, Resp, assert_starts, op_id, until};
 
 /// One command. `%` stands for the prefix of its keys, and `; ` separates commands.
 struct Case {
@@ -87,6 +87,33 @@ fn a_command_that_would_read_its_own_result_refuses_an_id() {
         assert!(is_refused, "{command}: {reply}");
     }
     resp.check(&[("EXISTS no-id:b", ":0")]);
+}
+
+#[test]
+fn options_for_writes_do_not_discard_a_transaction_with_a_message() {
+    let cluster = Cluster::shared();
+    let mut resp = cluster.patient(1);
+    for option in ["TW.ID %", "TW.WITH WRITE quorum", "TW.WITH DURABLE quorum"] {
+        let [set, publish] = ["SET announced paid", "PUBLISH announced 1"]
+            .map(|line| format!("{} -- {line}", option.replace('%', &op_id())));
+        assert_eq!(resp.transaction(&[&set, &publish]), "[+OK, :0]", "{option}");
+        resp.check(&[("GETDEL announced", "paid")]);
+    }
+}
+
+#[test]
+fn a_computed_write_shares_the_id_of_its_transaction_with_writes_to_other_keys() {
+    let cluster = Cluster::shared();
+    for serial in ["auto", "yes"] {
+        let mut resp = cluster.patient(1).after(&format!("TW.CONSISTENCY SERIAL {serial}"));
+        let own = |text: &str| text.replace('%', &format!("{{beside}}{serial}"));
+        run_all(&mut resp, &own("SADD %from x"));
+        let exec = format!("TW.ID {} -- EXEC", op_id());
+        for _ in 0..2 {
+            run_all(&mut resp, &own("MULTI; SMOVE %from %to x; INCR %moves; PUBLISH %news 1"));
+            resp.check(&[(&exec, "[:1, :1, :0]"), (&own("GET %moves"), "1"), (&own("SDIFF %to %from"), "[x]")]);
+        }
+    }
 }
 
 #[test]

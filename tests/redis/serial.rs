@@ -1,6 +1,6 @@
 //! Serial commands, transactions and scripts, by request and by policy.
 
-use crate::harness::{Cluster, Resp, assert_starts, op_id, until};
+use crate::redis::harness::{Cluster, Resp, assert_starts, op_id, until};
 
 const TRANSFER: &str = "local n = redis.call('DECR', KEYS[1]) redis.call('SET', KEYS[2], 0 - n) return n";
 const ROLLED_BACK: &str = "(rolled back: nothing was applied)";

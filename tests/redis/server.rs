@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::harness::Cluster;
+use crate::redis::harness::Cluster;
 
 #[test]
 fn the_connection() {

@@ -1,6 +1,6 @@
 //! Session tokens, bounded staleness, and the combinations of guarantees that are refused.
 
-use crate::harness::{Cluster, assert_starts, until};
+use crate::redis::harness::{Cluster, assert_starts, until};
 
 /// Splits the reply to a command that brought its own token.
 fn with_token(reply: &str) -> (&str, &str) {

@@ -1,6 +1,6 @@
 //! Unions, intersections and differences of sorted sets, and `ZRANGESTORE`.
 
-use crate::harness::Cluster;
+use crate::redis::harness::Cluster;
 
 #[test]
 fn sorted_sets_and_sets_are_combined() {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::harness::{Cluster, Resp, until};
-use crate::tables::{EMPTY, NIL, NOT_FLOAT, SYNTAX, WRONG_TYPE};
+use crate::redis::harness::{Cluster, Resp, until};
+use crate::redis::tables::{EMPTY, NIL, NOT_FLOAT, SYNTAX, WRONG_TYPE};
 
 #[test]
 fn scores() {

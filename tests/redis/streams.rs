@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{Cluster, Resp, assert_starts, op_id, until};
+use crate::redis::harness::{Cluster, Resp, assert_starts, op_id, until};
 
 /// Commands with the replies of Redis 7.0. `@` stands for a key.
 const REPLIES: &[(&str, &str)] = &[

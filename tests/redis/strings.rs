@@ -1,7 +1,7 @@
 //! String and counter commands return the same replies as Redis, including edge cases.
 
-use crate::harness::{Cluster, until};
-use crate::tables::{NIL, NOT_FLOAT, NOT_INTEGER, SYNTAX, WRONG_TYPE};
+use crate::redis::harness::{Cluster, until};
+use crate::redis::tables::{NIL, NOT_FLOAT, NOT_INTEGER, SYNTAX, WRONG_TYPE};
 
 const OVERFLOW: &str = "(error) ERR increment or decrement would overflow";
 

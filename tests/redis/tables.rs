@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-use crate::harness::{Cluster, NODES};
+use crate::redis::harness::{Cluster, NODES};
 
 pub const EMPTY: &str = "(empty array)";
 pub const NIL: &str = "(nil)";

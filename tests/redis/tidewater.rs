@@ -1,6 +1,6 @@
 //! The `TW.*` commands.
 
-use crate::harness::{Cluster, op_id};
+use crate::redis::harness::{Cluster, op_id};
 
 #[test]
 fn consistency_of_a_connection() {

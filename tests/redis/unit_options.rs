@@ -1,7 +1,7 @@
 //! Every option with every command: alone, in a transaction and in a script.
 
 use crate::common;
-use crate::harness::{Cluster, TIMEOUT, block_on};
+use crate::redis::harness::{Cluster, TIMEOUT, block_on};
 
 #[test]
 fn every_command_obeys_or_refuses_every_option() {
@@ -10,7 +10,7 @@ fn every_command_obeys_or_refuses_every_option() {
     let cluster = Cluster { nodes: block_on(nodes.started()) };
     cluster.until_all_answer();
     let (seeds, tls) = (cluster.nodes.local.addresses().join(","), cluster.nodes.local.tls_dir().display().to_string());
-    let arguments = [cluster.address(4), env!("CARGO_BIN_EXE_tidewater"), "--connect", &seeds, "--tls-dir", &tls];
+    let arguments = [cluster.address(4), crate::common::PROGRAM, "--connect", &seeds, "--tls-dir", &tls];
     for part in ["levels", "guarantees", "retries", "own_writes", "timeouts", "cut"] {
         assert_eq!(cluster.python("unit_options.py", &[&[part][..], &arguments].concat()), "", "{part}");
     }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::harness::{Cluster, assert_starts, encode, until};
+use crate::redis::harness::{Cluster, assert_starts, encode, until};
 
 /// Adds one with a read and a write, so it loses updates unless scripts run one at a time.
 const ADD_ONE: &str = "local n = (redis.call('GET', KEYS[1]) or 0) + 1 redis.call('SET', KEYS[1], n) return n";

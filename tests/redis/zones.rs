@@ -1,7 +1,7 @@
 //! A transaction at `local-quorum` runs at its key's first owner, from every zone.
 
 use crate::common;
-use crate::harness::{Cluster, NODES, block_on};
+use crate::redis::harness::{Cluster, NODES, block_on};
 
 #[test]
 fn the_transactions_of_all_zones_have_one_coordinator() {

@@ -11,8 +11,9 @@ use tidewater::sim::plan::Aim;
 const USUAL: u64 = 300;
 /// Number of new seeds for each focused scenario family.
 const AIMED: u64 = 60;
-/// A plan of the family `tail` has only one fault, which is a kill in one plan of twelve.
-const TAIL: u64 = 240;
+/// A plan of the family `tail` has only one fault, which is a kill in one plan of twelve. Each first version of the
+/// family `moves` is about as rare.
+const RARE: u64 = 240;
 /// Number of new seeds of the swarm plan. `make sim-soak` runs many more.
 const SWARM: u64 = 150;
 
@@ -38,7 +39,7 @@ fn new_seeds_pass() {
 #[test]
 fn new_seeds_of_every_aim_pass() {
     for aim in Aim::ALL.into_iter().filter(|aim| *aim != Aim::Usual) {
-        let summary = run_new_seeds(aim, if aim == Aim::Tail { TAIL } else { AIMED });
+        let summary = run_new_seeds(aim, if matches!(aim, Aim::Tail | Aim::Moves) { RARE } else { AIMED });
         // A checker would also pass if every request were refused.
         let paths: &[&str] = match aim {
             Aim::Serial => &["sim_serial_answers", "sim_leaders_ambushed", "units_total", "duplicates_total"],
@@ -65,6 +66,13 @@ fn new_seeds_of_every_aim_pass() {
             Aim::Lists => &["sim_other_answers", "duplicates_total"],
             Aim::Streams => &["sim_groups_drained", "sim_serial_answers", "sim_redis_answers", "exempt_late_entry"],
             Aim::StreamMoves => &["sim_groups_drained", "sim_phase_switch"],
+            Aim::Moves => &[
+                "sim_majority_foundings",
+                "sim_finalized_from_5",
+                "sim_finalized_from_6",
+                "sim_finalized_from_7",
+                "sim_finalized_from_8",
+            ],
             Aim::Feed => &["sim_redis_answers"],
             Aim::ListMoves => &["sim_other_answers", "sim_phase_switch"],
             Aim::SessionMoves => &["sim_session_answers", "sim_aged_answers", "sim_phase_switch"],

@@ -18,7 +18,7 @@ use crate::new_seeds::on_all_cores;
 const SEEDS_MAX: u64 = 10_000;
 
 /// The path of the data file. The searches run in parallel, so each holds the lock while it uses the file.
-static SEEDS_FILE: Mutex<&str> = Mutex::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/sim/detecting_seeds.txt"));
+static SEEDS_FILE: Mutex<&str> = Mutex::new(concat!(env!("REPOSITORY"), "/tests/sim/detecting_seeds.txt"));
 
 /// The bugs that a unit test injects and detects, because a search needs hundreds of seeds or more.
 const DETECTED_BY_SCRIPT: &[InjectedBug] = &[

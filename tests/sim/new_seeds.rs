@@ -1,4 +1,4 @@
-//! Runs the simulator on seeds that no earlier commit has tested.
+//! Runs the simulator on seeds that no earlier version of the code has tested.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -6,9 +6,10 @@ use tidewater::sim::plan::Aim;
 use tidewater::sim::summary::Summary;
 use tidewater::sim::{self, SimOptions, Verdict};
 
-/// Returns the first new seed. It is derived from the commit hash, so each commit tests different seeds reproducibly.
+/// Returns the first new seed. It is derived from the hash of the committed `src` folder, so each change of the code
+/// tests different seeds reproducibly.
 fn first() -> u64 {
-    let head = std::process::Command::new("git").args(["rev-parse", "HEAD"]).output();
+    let head = std::process::Command::new("git").args(["rev-parse", "HEAD:src"]).output();
     let head = head.map(|out| String::from_utf8_lossy(&out.stdout).chars().take(8).collect::<String>());
     head.ok().and_then(|head| u64::from_str_radix(&head, 16).ok()).unwrap_or(0) * 1000
 }
@@ -25,7 +26,7 @@ pub fn on_all_cores<T: Sync, R: Send>(inputs: &[T], run: impl Fn(&T) -> R + Sync
 }
 
 /// Runs `count` new seeds, asserts that all pass and returns their summary. `flag` selects the same plans on the command line.
-fn check_new_seeds(flag: &str, count: u64, run: impl Fn(u64) -> Verdict + Sync) -> Summary {
+pub fn check_new_seeds(flag: &str, count: u64, run: impl Fn(u64) -> Verdict + Sync) -> Summary {
     let first = first();
     let mut summary = Summary::default();
     for verdict in on_all_cores(&Vec::from_iter(first..first + count), |seed| run(*seed)) {
@@ -34,7 +35,7 @@ fn check_new_seeds(flag: &str, count: u64, run: impl Fn(u64) -> Verdict + Sync) 
     let describe = |verdict: &Verdict| {
         let violation = verdict.violation.as_ref().expect("it failed");
         let (seed, checker, message) = (verdict.seed, violation.checker, &violation.message);
-        let replay = crate::replay_command(&format!("{flag} --seed {seed} --trace"));
+        let replay = super::replay_command(&format!("{flag} --seed {seed} --trace"));
         format!("seed {seed} broke '{checker}' at {} us: {message}\nreplay: {replay}", violation.at_us)
     };
     let failures: Vec<String> = summary.failures.values().map(describe).collect();

@@ -40,7 +40,7 @@ struct Workloads {
 impl Workloads {
     fn start(addresses: &[String]) -> Self {
         let python = Command::new(std::env::var_os("TIDEWATER_PYTHON").unwrap_or_else(|| "python3".into()))
-            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/linearizable/locks.py"))
+            .arg(concat!(env!("REPOSITORY"), "/tests/cluster/linearizable/locks.py"))
             .args(addresses)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

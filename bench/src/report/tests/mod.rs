@@ -1,7 +1,7 @@
 //! Checks that independent readers accept the report: an XML parser for the page, a CSV reader for the tables and
 //! `compare` for the results.
 //!
-//! `REPORT_SAMPLES=DIR cargo test --bin tidewater-bench samples` keeps the sample reports for visual review.
+//! `REPORT_SAMPLES=DIR make test-only ARGS=bench::report` keeps the sample reports for visual review.
 
 mod sample;
 
@@ -432,7 +432,7 @@ fn page_explains_how_latency_is_measured() {
 
 #[test]
 fn results_of_the_released_version_can_be_compared() {
-    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/version-6/bench-run");
+    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/compat/version-6/bench-run");
     let kept = read(&released).expect("the run of the released version");
     let page = page_of(&[kept, sample::outage("new", 110, 1.0)]);
     assert_drawn_well(&parse(&page));

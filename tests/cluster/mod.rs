@@ -18,8 +18,6 @@
 //!  guarantees no lost write and no revived value through network cuts, as Redis clients see it
 //! ```
 
-#![cfg(feature = "rocks")]
-
 mod access;
 mod addresses;
 mod backup;
@@ -27,8 +25,6 @@ mod bad_input;
 mod cold_reads;
 mod command_line;
 mod commands;
-#[path = "../common/mod.rs"]
-mod common;
 mod counters;
 mod damage;
 mod databases;
@@ -37,6 +33,7 @@ mod encrypted_backup;
 mod error_kinds;
 mod faults;
 mod feed;
+mod founding;
 mod groups;
 mod guarantees;
 mod http_api;

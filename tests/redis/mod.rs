@@ -33,16 +33,12 @@
 //!
 //! A missing tool fails its test with installation instructions; it is never skipped.
 
-#![cfg(feature = "rocks")]
-
 mod abuse;
 mod access;
 mod bits;
 mod blocking;
 mod clients;
 mod collections;
-#[path = "../common/mod.rs"]
-mod common;
 mod copy;
 mod databases;
 mod failover;

@@ -378,7 +378,7 @@ impl Drop for Tmpfs {
 #[test]
 fn a_full_disk_stops_the_store_and_loses_no_commit() {
     let Some(disk) = Tmpfs::mount("24m") else {
-        eprintln!("SKIPPED: simulating a full disk needs permission to mount a tmpfs");
+        crate::common::skip("simulating a full disk needs permission to mount a tmpfs");
         return;
     };
     let folder = disk.0.path().join("store");

@@ -1,9 +1,7 @@
 //! Contract tests for the storage layer: every engine, the data directory and crash recovery.
 
-#[cfg(feature = "rocks")]
 mod churn;
-#[cfg(feature = "rocks")]
 mod crash;
+mod engines;
 mod folder;
-mod storage;
 mod wipe;

@@ -4,7 +4,7 @@
 
 mod new_seeds;
 
-use new_seeds::{run_new_seeds, run_new_swarm_seeds};
+use new_seeds::{check_new_seeds, run_new_seeds, run_new_swarm_seeds};
 use tidewater::sim::plan::Aim;
 use tidewater::sim::{self, Lines, SimOptions};
 
@@ -12,10 +12,17 @@ use tidewater::sim::{self, Lines, SimOptions};
 const AIMED: u64 = 4;
 /// Number of new seeds of the swarm plan.
 const SWARM: u64 = 100;
+/// Number of new seeds of the swarm plan in `make test`. They are too few for the assertions on coverage.
+const QUICK: u64 = 40;
 
 /// Returns the command that runs `tidewater sim` with `arguments` in the build that this suite has used.
 fn replay_command(arguments: &str) -> String {
-    format!("cargo run -- sim {arguments}")
+    format!("{} sim {arguments}", crate::common::PROGRAM)
+}
+
+#[test]
+fn a_few_new_swarm_seeds_pass() {
+    check_new_seeds("--swarm", QUICK, |seed| sim::run_swarm(seed + SWARM, &SimOptions::default()));
 }
 
 #[test]
