@@ -213,10 +213,10 @@ impl Host {
         let engine =
             open_paced_store(&folder.store_path(), store_bytes, config.thread_count(), spare_files(config), pacer)?;
         let store = Arc::new(FailStop::new(engine).recording_damage(DamageMarker::new(&folder.store_path())));
+        let is_founder = FounderMark::renew(&*store, start.starts, store.get(Space::Meta, STORE_ID_KEY)?.is_none())?;
         let store_id = store_id(&*store)?;
         // After an unclean or a long stop, the store may lack writes of other nodes that this node has acknowledged.
         let tail_lost = quick.is_none() && !start.first;
-        let is_founder = FounderMark::renew(&*store, start.starts)?;
         let was_superseded = SupersededMark::exists(&*store)?;
         let successor = ListedAddress::load_mark(&*store)?;
         let state = control::initial_state(config, settings, &identity, &folder, &*store, &*launcher, stop).await?;

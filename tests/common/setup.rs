@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use tidewater::devcluster::{ClusterSpec, LocalCluster, LocalNode};
+use tidewater::storage::{Batch, DataFolder, RocksOptions, RocksStore, Space, Storage};
 use tokio::sync::{RwLock, RwLockReadGuard};
 
 use super::{Cli, Cluster, PROGRAM, WAIT_MAX, until_some};
@@ -96,7 +97,11 @@ impl Cluster {
 
     /// Keeps the cluster at version 5, as if an earlier release had created n1's data directory.
     pub fn unfinalized(self) -> Self {
-        drop(tidewater::storage::DataFolder::open(&self.node(1).store, "n1", "dev", "").expect("created"));
+        let (folder, _) = DataFolder::open(&self.node(1).store, "n1", "dev", "").expect("created");
+        let store = RocksStore::open(&folder.store_path(), RocksOptions { memory_bytes: 0 }).expect("created");
+        let mut store_id = Batch::new();
+        store_id.put(Space::Meta, "i", vec![1; 8]);
+        store.commit(&store_id, true).expect("written");
         self
     }
 

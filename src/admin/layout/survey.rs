@@ -129,7 +129,7 @@ impl Survey {
     }
 
     /// Fails if a member is down before the cluster's first vote, which needs all members.
-    pub(super) fn check_started(&self) -> Result<(), ChangeError> {
+    pub(crate) fn check_started(&self) -> Result<(), ChangeError> {
         let down = self.down();
         if self.record.epoch > 0 || down.is_empty() { Ok(()) } else { Err(ChangeError::AwaitsMembers(down)) }
     }

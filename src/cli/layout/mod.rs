@@ -184,6 +184,9 @@ impl Session {
     }
 
     async fn finalize(&self, survey: &Survey, yes: bool) -> Result<(), Failure> {
+        if survey.record.is_provisional() {
+            survey.check_started()?;
+        }
         let is_needed = !survey.record.reflects(&Command::Finalize);
         if is_needed {
             survey.check_upgraded()?;

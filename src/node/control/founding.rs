@@ -8,9 +8,9 @@
 //! Then n1 meets an old release, and n3 meets n1, so neither remains a founder.
 //!
 //! ```text
-//! Meta  'F'  ->  the data directory's start count at the founder's latest start
+//! Meta  'F'  ->  the data directory's start count at the founder's latest start, and the byte 1
 //! ```
-//! Earlier releases ignore this key but count their starts, which invalidates it.
+//! Earlier releases count their starts, which invalidates the mark. Their own marks lack the last byte.
 
 use std::collections::BTreeSet;
 
@@ -38,12 +38,14 @@ pub(crate) struct FounderMark;
 
 impl FounderMark {
     /// Returns true if the node is a founder at its data directory's start number `starts`, and updates the mark.
-    pub(crate) fn renew(store: &dyn Storage, starts: u64) -> Result<bool, StoreError> {
+    /// `is_unused` is true if no earlier start has written to the store, for example because the first one failed.
+    pub(crate) fn renew(store: &dyn Storage, starts: u64, is_unused: bool) -> Result<bool, StoreError> {
         let mark = store.get(Space::Meta, KEY)?;
-        let is_founder = starts == 1 || mark.as_deref() == Some(&starts.wrapping_sub(1).to_be_bytes()[..]);
+        let mark_at = |starts: u64| [&starts.to_be_bytes()[..], &[1]].concat();
+        let is_founder = is_unused || mark.as_deref() == Some(&mark_at(starts.wrapping_sub(1))[..]);
         if is_founder {
             let mut batch = Batch::new();
-            batch.put(Space::Meta, KEY, starts.to_be_bytes().to_vec());
+            batch.put(Space::Meta, KEY, mark_at(starts));
             store.commit(&batch, true)?;
         } else if mark.is_some() {
             Self::delete(store)?;

@@ -6,7 +6,7 @@ use super::*;
 use crate::ring::record::tests::{finalized, layout};
 use crate::ring::record::{Command, FIRST_VERSION};
 use crate::ring::recovery::Recovery;
-use crate::storage::MemoryStore;
+use crate::storage::{MemoryStore, Space, Storage};
 use crate::wire::control::Ballot;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -261,7 +261,14 @@ fn an_upgraded_cluster_keeps_its_version_when_every_disk_is_replaced() {
 #[test]
 fn a_start_of_an_earlier_release_invalidates_the_founder_mark() {
     let store = MemoryStore::new();
-    assert_eq!([1, 2, 4, 5].map(|starts| FounderMark::renew(&store, starts).unwrap()), [true, true, false, false]);
+    assert_eq!(
+        [1, 2, 4, 5].map(|starts| FounderMark::renew(&store, starts, starts == 1).unwrap()),
+        [true, true, false, false]
+    );
+    let mut earlier_mark = crate::storage::Batch::new();
+    earlier_mark.put(Space::Meta, "F", 5_u64.to_be_bytes().to_vec());
+    store.commit(&earlier_mark, true).unwrap();
+    assert!(!FounderMark::renew(&store, 6, false).unwrap());
 }
 
 #[test]
