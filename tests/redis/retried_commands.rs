@@ -107,11 +107,14 @@ fn a_computed_write_shares_the_id_of_its_transaction_with_writes_to_other_keys()
     for serial in ["auto", "yes"] {
         let mut resp = cluster.patient(1).after(&format!("TW.CONSISTENCY SERIAL {serial}"));
         let own = |text: &str| text.replace('%', &format!("{{beside}}{serial}"));
-        run_all(&mut resp, &own("SADD %from x"));
+        run_all(&mut resp, &own("SADD %from x; SADD %s x"));
         let exec = format!("TW.ID {} -- EXEC", op_id());
         for _ in 0..2 {
-            run_all(&mut resp, &own("MULTI; SMOVE %from %to x; INCR %moves; PUBLISH %news 1"));
-            resp.check(&[(&exec, "[:1, :1, :0]"), (&own("GET %moves"), "1"), (&own("SDIFF %to %from"), "[x]")]);
+            run_all(
+                &mut resp,
+                &own("MULTI; SMOVE %from %to x; INCR %moves; SUNIONSTORE %a %s; COPY %s %b; PUBLISH %news 1"),
+            );
+            resp.check(&[(&exec, "[:1, :1, :1, :1, :0]"), (&own("GET %moves"), "1"), (&own("SDIFF %to %from"), "[x]")]);
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A queued command takes each option from its own prefixes, or else from those of `EXEC`, of `MULTI`, or from its connection.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::confinement::may_compute_keys;
 use super::exec::Exec;
@@ -242,27 +242,40 @@ impl Transaction {
     /// Fails if a retry could compute a write from data that the transaction's other writes have changed. For example,
     /// `SUNIONSTORE a b` fails if `b` is a string, but after the transaction's `DEL b` its retry would delete `a`.
     fn check_repeatable(&self, steps: &[ReadyCommand]) -> Result<(), String> {
-        let commands = self.queued.iter().zip(steps);
-        let writes =
-            commands.filter(|(resolved, _)| resolved.may_write() && !matches!(resolved.name(), "publish" | "spublish"));
-        // `COPY` can write to another database, so only the keys' names count. A flush names no key, and writes all.
-        let has_flush = writes.clone().any(|(_, step)| step.keys.is_empty());
+        let writes = self.queued.iter().zip(steps).filter(|(resolved, _)| resolved.may_write());
         let mut writers = BTreeMap::<&[u8], usize>::new();
-        writes.clone().flat_map(|(_, step)| &step.keys).for_each(|key| *writers.entry(&key.bytes).or_default() += 1);
-        let is_shared = |step: &ReadyCommand| {
-            let own = |name: &[u8]| step.keys.iter().filter(|key| key.bytes == name).count();
-            has_flush
-                || step.keys.iter().any(|key| writers[&key.bytes[..]] > 1 && writers[&key.bytes[..]] > own(&key.bytes))
+        writes
+            .clone()
+            .flat_map(|(_, step)| written_names(step))
+            .for_each(|name| *writers.entry(name).or_default() += 1);
+        let has_other_writer = |step: &ReadyCommand| {
+            let own = written_names(step);
+            let mut names = step.keys.iter().map(|key| &key.bytes[..]);
+            names.any(|name| writers.get(name).is_some_and(|count| *count > usize::from(own.contains(name))))
         };
-        let is_computed =
-            |work: &Work| matches!(work, Work::Plan(plan) | Work::Isolated(plan, _) if computes_writes(plan));
-        match writes.clone().find(|(_, step)| is_computed(&step.work) && is_shared(step)) {
+        match writes.clone().find(|(_, step)| computed_plan(step).is_some() && has_other_writer(step)) {
             Some((resolved, _)) => Err(format!(
                 "ERR {} cannot share an operation ID with other writes to its keys: a retry would read them again afterwards",
                 resolved.name().to_ascii_uppercase()
             )),
             _ => Ok(()),
         }
+    }
+}
+
+/// Returns the plan of a command that computes its writes from a separate read.
+fn computed_plan(step: &ReadyCommand) -> Option<&Plan> {
+    match &step.work {
+        Work::Plan(plan) | Work::Isolated(plan, _) if computes_writes(plan) => Some(plan),
+        _ => None,
+    }
+}
+
+/// Returns the keys that a write may change. `COPY` can write to another database, so only the keys' names count.
+fn written_names(step: &ReadyCommand) -> BTreeSet<&[u8]> {
+    match computed_plan(step) {
+        Some(Plan::Many(many)) if !many.later.is_empty() => many.later.iter().map(|name| &name[..]).collect(),
+        _ => step.keys.iter().map(|key| &key.bytes[..]).collect(),
     }
 }
 
