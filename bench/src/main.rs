@@ -11,16 +11,12 @@ use std::process::ExitCode;
 
 use clap::{ArgMatches, FromArgMatches};
 pub use library::*;
-use tokio::sync::mpsc;
 
 use crate::args::{Cli, CompareArgs, Verb};
 use crate::cluster::Outcome;
 use crate::faults::scenarios::{self, LANGUAGE, built_in, heading};
 use crate::options::Options;
-use crate::report::live::{Live, View};
 use crate::report::{State, Verdict};
-use crate::results::Run;
-use crate::run::{Progress, run_with};
 
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().collect();
@@ -57,53 +53,10 @@ fn dispatch(matches: &ArgMatches) -> Outcome<bool> {
 /// Runs a benchmark and writes its report. Returns false if the checker found a violation or could not finish.
 fn start(options: &Options) -> Outcome<bool> {
     let folder = tools::files::create_folder(options.args.out.clone())?;
-    let run = measure(options)?;
+    let run = tools::progress::measure(options)?;
     let written = report::write_runs(std::slice::from_ref(&run), &folder)?;
     println!("{}\nreport      {}", report::run_summary(&run), written.page.display());
     Ok(Verdict::of_run(&run).state == State::Kept)
-}
-
-/// Runs a benchmark and displays its progress.
-fn measure(options: &Options) -> Outcome<Run> {
-    let words: Vec<String> = std::env::args().collect();
-    block_on(async {
-        let (sender, progress) = mpsc::channel(256);
-        let shown = tokio::spawn(show(progress));
-        let run = run_with(options, &words, &sender, stop_signal).await;
-        drop(sender);
-        let _ = shown.await;
-        run
-    })
-}
-
-/// Displays progress updates on standard error.
-async fn show(mut progress: mpsc::Receiver<Progress>) {
-    let mut view = View::stderr();
-    let mut phase = String::new();
-    let mut live = Live::default();
-    let mut answers = 0;
-    // Display errors are ignored, because they must not end a run.
-    while let Some(now) = progress.recv().await {
-        if now.phase != phase {
-            let _ = view.say(&now.phase);
-            phase = now.phase;
-        }
-        if let Some(slice) = now.slice {
-            answers += slice.done;
-            live = Live {
-                at_s: slice.at_s + 1.0,
-                total_s: now.measured_s,
-                operations: vec![("answers".into(), answers)],
-                errors: live.errors + slice.errors,
-                stale: live.stale + slice.stale,
-                judged: live.judged + slice.judged,
-                faults: if now.faults.is_empty() { Vec::new() } else { vec![now.faults] },
-                slice,
-            };
-            let _ = view.show(&live);
-        }
-    }
-    let _ = view.finish();
 }
 
 /// Prints the named scenario, or lists all scenarios and the syntax.

@@ -16,6 +16,7 @@ mod outage;
 mod overload;
 mod pipeline;
 mod probe;
+pub(crate) mod progress;
 mod redis_cluster;
 mod scale;
 mod soak;

@@ -4,7 +4,7 @@ use futures_util::FutureExt;
 
 use super::*;
 use crate::ring::record::tests::finalized;
-use crate::ring::record::{Record, SNAPSHOTS_VERSION};
+use crate::ring::record::{OUTCOMES_VERSION, Record, SNAPSHOTS_VERSION};
 
 #[test]
 fn only_the_oldest_waiter_polls_or_wakes_and_it_passes_an_unused_wake_up_on() {

@@ -5,7 +5,7 @@ use crate::data::consistency::{Consistency, Level};
 use crate::data::op::{Op, Reply, Response};
 use crate::data::terms::Terms;
 use crate::node::effects::Effects;
-use crate::node::event::{ClientRequest, Event, Received};
+use crate::node::event::{ClientRequest, Event};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::Overlay;
 use crate::ring::record::OUTCOMES_VERSION;

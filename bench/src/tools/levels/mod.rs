@@ -169,7 +169,7 @@ pub(super) fn main(words: &[String]) -> Outcome<()> {
             ),
         };
         eprintln!("run {} of {}: {name}", at + 1, plans.len());
-        let failure = match crate::measure(&level.apply(load)) {
+        let failure = match super::progress::measure(&level.apply(load)) {
             Ok(run) => {
                 report::write_runs(std::slice::from_ref(&run), &folder.join(&name))?;
                 let cut_short = run.results.cut_short.clone();

@@ -2,7 +2,7 @@
 //!
 //! For example, n1 stalls with a forwarded `SADD`, and n2 takes over and finds a string. `WRONGTYPE` would be a wrong answer if
 //! n1 has applied the write. The sender therefore awaits n1 again under the first ticket, and sends it a copy that cannot run.
-//! The outcome stays unknown only if n1 is down, or is silent until the deadline.
+//! The outcome stays unknown if n1 is down, is silent until the deadline, or has forgotten its own rejection.
 
 use super::attempt::send_relayed;
 use super::reach::Reach;
