@@ -134,6 +134,9 @@ use telemetry::Telemetry;
 /// How long a starting node waits for its peers' clock readings before it serves requests. Peers reject timestamps from
 /// a clock that runs ahead, and since timestamps never decrease they would reject this node's later writes too.
 const CLOCK_SYNC_WAIT: Duration = Duration::from_secs(1);
+/// How much longer a founder that reaches a majority delays its start for the cluster record, and then for the users.
+const FOUNDING_WAIT_US: u64 = 3_000_000;
+const USERS_WAIT_US: u64 = 1_000_000;
 
 /// How long shutdown waits for the lanes. This exceeds the time after which a store counts as hung. `STOP_WAIT_FENCED`
 /// applies instead if the store has already failed, because the lanes then have no work to finish.
@@ -308,6 +311,7 @@ impl Host {
         dispatcher.ready(&handle);
         let folder = Arc::new(folder);
         let is_new_cluster = settings.is_new_cluster && start.first;
+        let may_found = is_founder && state.record.epoch == 0 && state.record.is_active(me);
         let age = StoreAge { is_first_start: start.first, is_founder, was_superseded, is_new_cluster };
         let mut successor_check =
             control::SuccessorCheck::start(handle.clone(), shared.clone(), store_id, successor).await;
@@ -332,11 +336,12 @@ impl Host {
         if tokio::time::timeout(CLOCK_SYNC_WAIT, settled.wait_for(|settled| *settled)).await.is_err() {
             tracing::info!("too few members reachable to agree on the time; using this machine's clock");
         }
-        let lacks_users = || has_listened && !handle.access().has_all_users();
         // If a majority of a new cluster is running, the node does not refuse its first request.
-        while (!handle.knows_record() || lacks_users()) && clock::mono_us() < until_us {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        let is_founding = || may_found && handle.missing_for_quorum().is_empty();
+        wait_while(until_us, || !handle.knows_record()).await;
+        wait_while(until_us + FOUNDING_WAIT_US, || !handle.knows_record() && is_founding()).await;
+        let lacks_users = || (has_listened || is_founding()) && !handle.access().has_all_users();
+        wait_while(clock::mono_us() + USERS_WAIT_US, lacks_users).await;
         if !start.first {
             successor_check.ask_witnesses().await;
         }
@@ -565,6 +570,13 @@ fn store_id(store: &dyn Storage) -> Result<StoreId, StoreError> {
     batch.put(Space::Meta, STORE_ID_KEY, id.0.to_be_bytes().to_vec());
     store.commit(&batch, true)?;
     Ok(id)
+}
+
+/// Waits while `condition` holds, at most until the monotonic time `until_us`.
+async fn wait_while(until_us: u64, condition: impl Fn() -> bool) {
+    while condition() && clock::mono_us() < until_us {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
 }
 
 /// The number of lanes: by default one per two threads, which leaves half of the threads for network I/O.

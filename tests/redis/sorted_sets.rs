@@ -121,19 +121,19 @@ fn the_types_are_told_apart() {
 fn scan_filters_by_the_exact_type() {
     let cluster = Cluster::shared();
     let mut resp = cluster.resp(1);
-    for line in ["ZADD typed:zset 1 a", "HSET typed:hash a 1", "PFADD typed:string a"] {
+    for line in ["ZADD exact-type:zset 1 a", "HSET exact-type:hash a 1", "PFADD exact-type:string a"] {
         assert_eq!(resp.line(line), ":1");
     }
     for name in ["zset", "hash", "string"] {
         let (mut cursor, mut found) = ("0".to_string(), String::new());
         while {
-            let reply = resp.line(&format!("SCAN {cursor} MATCH typed:* TYPE {name} COUNT 1000"));
+            let reply = resp.line(&format!("SCAN {cursor} MATCH exact-type:* TYPE {name} COUNT 1000"));
             let (next, keys) = reply.split_once(", ").expect("a cursor and keys");
             cursor = next[1..].to_string();
             found += keys.trim_matches(['[', ']']);
             cursor != "0"
         } {}
-        assert_eq!(found, format!("typed:{name}"));
+        assert_eq!(found, format!("exact-type:{name}"));
     }
 }
 

@@ -266,7 +266,9 @@ def retries():
 
     check(prepare(WRITES, PLACES.keys() - {"eval"}), "TW.ID", takes_effect_once)
     check(prepare(["INCR @new"], ["eval"]), "TW.ID", takes_effect_once)
-    check(prepare(OTHER_EFFECTS, ["alone", "multi", "exec"]), "TW.ID", lambda run: not run.has_failed())
+    queueable = [command for command in OTHER_EFFECTS if not command.startswith("ACL")]
+    runs = prepare(OTHER_EFFECTS, ["alone"]) + prepare(queueable, ["multi", "queued", "exec"])
+    check(runs, "TW.ID", lambda run: not run.has_failed())
     for serial in ["auto", "yes"]:
         client, key = Client(N2), f"once:{new_id()}"
         lines = [f"TW.WITH SERIAL {serial} -- TW.ID {new_id()} -- MULTI", f"DEL {key}", *[f"RPUSH {key} a"] * 2, "EXEC"]

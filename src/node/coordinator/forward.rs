@@ -15,7 +15,7 @@ use crate::data::op::{Outcome, Request, RequestError, Response};
 use crate::data::path::Component;
 use crate::data::terms::Proof;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::replies::reply_lost;
+use crate::node::replies::{id_reused, reply_lost};
 use crate::node::types::needs::Handling;
 use crate::ring::capability::Capability;
 use crate::storage::StoreError;
@@ -290,7 +290,9 @@ impl Coordinator {
         if running.falls_back_on(&result) && proof.as_ref().is_none_or(|proof| proof.error.is_none()) {
             return self.restart_at_lower_level(cx, running);
         }
-        let Some(running) = self.pass_inquiry(cx, running, &result) else { return Ok(()) };
+        let Some(mut running) = self.pass_inquiry(cx, running, &result) else { return Ok(()) };
+        // An owner applies one write for each ID, so this rejection also covers its unanswered attempt.
+        running.unanswered_forward.take_if(|owner| *owner == from && result == Err(id_reused()));
         if result.is_ok() {
             running.lower_level.mark(cx, &mut receipt);
         }

@@ -8,7 +8,7 @@ use super::attempt::send_relayed;
 use super::reach::Reach;
 use super::{CHECK_US, Way};
 use crate::data::id::NodeId;
-use crate::data::op::{Reply, RequestError};
+use crate::data::op::{Outcome, Reply, RequestError};
 use crate::node::coordinator::errors::is_rejection;
 use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
@@ -111,7 +111,7 @@ impl Coordinator {
             self.park(ticket, running);
             return Ok(None);
         }
-        let rejection = running.held_rejection().filter(|_| *result == Err(RequestError::lease_ended()));
+        let rejection = running.held_rejection().filter(|_| result.as_ref().is_err_and(|error| !is_rejection(error)));
         (running.inquiry, running.unanswered_forward) = (None, None);
         match rejection {
             Some(rejection) => self.finish(cx, running, Err(rejection)).map(|()| None),
@@ -134,5 +134,10 @@ impl Coordinator {
 /// Returns true if this reply shows that no copy of an attempt has written anything, or ever will. The owner keeps such
 /// replies, because no retry could find them by an operation ID.
 pub(in crate::node::coordinator) fn rules_out_write(error: &RequestError) -> bool {
-    is_rejection(error) || *error == RequestError::lease_ended()
+    match error {
+        // A lane may report other overloads without asking its shard, where another copy may be running.
+        RequestError::Overloaded(_) => *error == RequestError::lease_ended(),
+        RequestError::Timeout { .. } | RequestError::Unavailable { .. } => error.outcome() == Outcome::NotApplied,
+        _ => is_rejection(error),
+    }
 }
