@@ -28,8 +28,8 @@ pub(in crate::node::coordinator) struct Abandoned {
 pub(in crate::node::coordinator) enum Inquiry {
     /// No coordinator has rejected the write so far.
     Possible(Abandoned),
-    /// The request awaits the attempt's reply, and sends its next copy at `copy_us`.
-    Open { attempt: Abandoned, rejection: RequestError, copy_us: u64 },
+    /// The request awaits the attempt's reply. After a copy, that reply is due at `answer_us`.
+    Open { attempt: Abandoned, rejection: RequestError, answer_us: Option<u64> },
     /// The attempt's reply is lost, so the request runs at its owner again, which finds an applied write by its operation ID.
     Retried { rejection: RequestError },
 }
@@ -60,7 +60,7 @@ impl Coordinator {
     ) -> Option<Box<InFlightRequest>> {
         match (running.inquiry.as_deref(), result) {
             (Some(&Inquiry::Possible(attempt)), Err(error)) if is_rejection(error) => {
-                running.inquiry = Some(Box::new(Inquiry::Open { attempt, rejection: error.clone(), copy_us: 0 }));
+                running.inquiry = Some(Box::new(Inquiry::Open { attempt, rejection: error.clone(), answer_us: None }));
                 running.stage = Stage::Forwarded { to: attempt.owner, tried: NodeSet::default() };
                 running.wake_us = cx.now.mono_us;
                 running.forgo_lower_level();
@@ -71,14 +71,14 @@ impl Coordinator {
         }
     }
 
-    /// Sends a copy if one is due and the owner can be reached, or ends an inquiry that can get no answer.
+    /// Sends a copy once the owner can be reached, or ends an inquiry that can get no answer.
     pub(super) fn check_inquiry(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
     ) -> Result<(), StoreError> {
         let (now_us, partition, left_us) = (cx.now.mono_us, running.partition, running.remaining_us(cx));
-        let Some(Inquiry::Open { attempt, rejection, copy_us }) = running.inquiry.as_deref_mut() else {
+        let Some(Inquiry::Open { attempt, rejection, answer_us }) = running.inquiry.as_deref_mut() else {
             unreachable!("the caller has checked that the inquiry is open")
         };
         let Abandoned { owner, ticket, original_us } = *attempt;
@@ -87,11 +87,15 @@ impl Coordinator {
             return self.finish(cx, running, Err(rejection));
         }
         self.peers.expect(owner, partition, now_us);
-        if let Reach::Through(hop) = self.reach(cx, owner)
-            && now_us >= *copy_us
-        {
-            *copy_us = now_us + self.attempt_us(owner, left_us);
-            send_relayed(cx, &running, (Way { peer: owner, hop, partition }, ticket), 0, Some(original_us));
+        match (self.reach(cx, owner), *answer_us) {
+            (Reach::Unknown | Reach::Lost, _) => *answer_us = None,
+            (Reach::Through(hop), None) => {
+                *answer_us = Some(now_us + self.attempt_us(owner, left_us));
+                send_relayed(cx, &running, (Way { peer: owner, hop, partition }, ticket), 0, Some(original_us));
+            }
+            // The attempt may be stuck at its owner, whose own messages were lost too.
+            (_, Some(due_us)) if now_us >= due_us => return self.retry_after_inquiry(cx, running, owner),
+            _ => {}
         }
         running.wake_us = running.deadline_us.min(now_us + CHECK_US);
         self.park(ticket, running);
@@ -119,7 +123,7 @@ impl Coordinator {
         }
     }
 
-    /// Continues an inquiry whose owner no longer has the reply.
+    /// Continues an inquiry whose owner is reachable, but gives no reply to the attempt.
     pub(super) fn retry_after_inquiry(
         &mut self,
         cx: &mut RequestContext,
@@ -135,7 +139,8 @@ impl Coordinator {
 /// replies, because no retry could find them by an operation ID.
 pub(in crate::node::coordinator) fn rules_out_write(error: &RequestError) -> bool {
     match error {
-        // A lane may report other overloads without asking its shard, where another copy may be running.
+        // A node may refuse one copy with these errors while another copy runs.
+        RequestError::Protocol(_) | RequestError::CollectionTooLarge { entries: 0, .. } => false,
         RequestError::Overloaded(_) => *error == RequestError::lease_ended(),
         RequestError::Timeout { .. } | RequestError::Unavailable { .. } => error.outcome() == Outcome::NotApplied,
         _ => is_rejection(error),
