@@ -79,8 +79,8 @@ suites=$(cut -d : -f 1 "$work/chosen" | uniq)
 ) >"$work/beside.log" 2>&1 &
 beside=$!
 for suite in $suites; do
-	# Tests of node processes mostly wait, so more of them run at once than the machine may have cores.
-	case $suite in cluster | compat | redis) threads=6 ;; bench_smoke) threads=2 ;; *) threads=$(nproc) ;; esac
+	# The default tier's tests of node processes mostly wait, so six run at once. The slow ones would cause timeouts that way.
+	case $tier:$suite in default:cluster | default:compat | default:redis) threads=6 ;; *) threads=$(nproc) ;; esac
 	run_suite "$suite" tests "$threads"
 	run_suite "$suite" alone 1
 done
