@@ -381,7 +381,8 @@ impl Serial {
             let (to, partition) = (forward.to, forward.command.partition);
             if forward.command.has_expired(cx) || forward.is_hopeless(cx) {
                 let mut command = forward.unanswered();
-                if command.has_expired(cx) || !command.is_repeatable() && !command.may_be_resent(cx) {
+                let is_movable = command.is_repeatable() || command.may_be_resent(cx);
+                if command.has_expired(cx) || !is_movable || is_circling(&command) {
                     let error = missed(cx.view.name_of(to));
                     command.fail(cx, error);
                 } else {
@@ -425,6 +426,12 @@ impl Serial {
         *queue = staying;
         Ok(())
     }
+}
+
+/// Returns true for a peer's command that has been passed around. It has left a forward at every hop, and it would multiply
+/// if each of those were sent again.
+fn is_circling(command: &Command) -> bool {
+    matches!(command.origin, Origin::Peer { .. }) && command.path.len() >= QUICK_HOPS_MAX
 }
 
 /// Returns true if a refusal should go to the client, because another attempt could only end as an unknown outcome.

@@ -96,6 +96,28 @@ fn a_leader_repeats_its_question_as_soon_as_a_voter_returns() {
     assert!(cluster.now.wall_ms - healed_ms <= 75);
 }
 
+/// No leader gets a majority, so the owners pass the command around, while each in turn looks failed to the others.
+#[test]
+fn a_command_does_not_multiply_while_the_owners_stall_in_turn() {
+    const TROUBLE_MS: u64 = 6_000;
+    for (node, stall_ms, gap_ms) in [(0, 150, 0), (2, 150, 200), (3, 400, 50)] {
+        let loses = |it: &Envelope| matches!(it.message.level(), Some(LevelBody::Serial(SerialBody::Reply { .. })));
+        let mut cluster = Cluster { delay_us: 1_000, loses, ..led_by_first_owner(InjectedBug::None) };
+        let request = cluster.request("k", increment(), Consistency::default());
+        let ticket = cluster.submit(node, Request { timeout_us: 20_000_000, ..request }, serial());
+        for turn in 0..TROUBLE_MS / (stall_ms + gap_ms) {
+            cluster.stalled = Some((turn as usize % 3, cluster.now.mono_us + stall_ms * 1_000));
+            (0..(stall_ms + gap_ms) / 5).for_each(|_| cluster.tick(5));
+            // This allows four copies that keep circling, with a hop every 20 ms.
+            assert!(cluster.count("forwards_total") <= 4 * TROUBLE_MS / 20, "{node}, {turn}");
+        }
+        cluster.loses = |_| false;
+        assert_eq!(cluster.answer(ticket).0.result, Ok(Reply::Integer(2)), "{node}");
+        cluster.wait(3);
+        assert_eq!(cluster.serially(1, Op::Get), Ok(text("2")), "{node}");
+    }
+}
+
 #[test]
 fn a_healthy_cluster_resends_nothing_and_stores_no_reply() {
     let mut cluster = led_by_first_owner(InjectedBug::None);
