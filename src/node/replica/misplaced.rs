@@ -12,13 +12,12 @@ use bytes::Bytes;
 use super::garbage::Omit;
 use super::{Location, Overlay, Replica};
 use crate::data::clock::{AsOf, Now};
-use crate::data::context::{Context, Interval};
-use crate::data::id::{Dot, Incarnation};
+use crate::data::id::Dot;
 use crate::data::mutation::{Delta, Effect, Entry, Mutation};
 use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::path::{Component, Path, key_prefix, row_key};
-use crate::data::row::{Deadline, Put, Row, tally_is_live};
+use crate::data::row::{Deadline, Row, tally_is_live};
 use crate::node::injected_bugs::InjectedBug;
 use crate::storage::StoreError;
 use crate::wire::message::{BESIDE_MAX, GLANCE, LogRow, PlacementReport, Scope};
@@ -42,35 +41,17 @@ pub(in crate::node) fn without_write(delta: &Delta, rows: impl IntoIterator<Item
     Object::new(delta.left_out(rows).filter(|(_, row)| !matches!(row, Row::Retried(link) if link.linked().any(is_own))))
 }
 
-/// Returns the dots under which the coordinator of `delta` may still hold a total that a reset in `rows` has removed.
+/// Returns the counter rows in the generation of `delta` that a reset has emptied, each with the last dot counter that it covers.
 ///
 /// A reset lists no dots, so this replica may never have seen them. The coordinator would then take its total for a write
 /// that has yet to arrive here, and for proof that the generation is live.
-fn reset_increments(delta: &Delta, rows: &[(Path, Row)]) -> Context {
-    let (mut dots, generation) = (Context::default(), delta.generation());
-    let previous = delta.basis.as_ref().and_then(|basis| basis.added);
-    for (path, row) in rows.iter().filter(|(path, _)| path.generation() == generation) {
-        let (Row::Counter { tally, floor: Some(floor) }, Some(writer)) = (row, path.member.last_chunk()) else {
-            continue;
-        };
-        if tally_is_live(tally, &Some(*floor)) {
-            continue;
-        }
-        let incarnation = Incarnation(u64::from_be_bytes(*writer));
-        // If this replica has missed the last increment, the coordinator has it. Otherwise it may have any earlier one.
-        let first = tally.filter(|it| it.dot.counter == floor.upto).map_or(floor.upto, |it| floor.upto.min(it.run + 1));
-        dots.insert_interval(Interval { incarnation, first, last: floor.upto });
-        // The coordinator names the total that it has just extended by its first increment.
-        for effect in delta.mutations.iter().flat_map(|one| &one.effects).filter(|effect| effect.path == *path) {
-            if let Some(Put::Tally { run, .. }) = effect.put
-                && run < floor.upto
-                && previous <= Some(floor.upto)
-            {
-                dots.insert(Dot { incarnation, counter: run + 1 });
-            }
-        }
-    }
-    dots
+fn resets(delta: &Delta, rows: &[(Path, Row)]) -> Vec<(Path, u64)> {
+    let reset = |(path, row): &(Path, Row)| match row {
+        Row::Counter { tally, floor } if !tally_is_live(tally, floor) => floor.map(|floor| (path.clone(), floor.upto)),
+        _ => None,
+    };
+    let generation = delta.generation();
+    rows.iter().filter(|(path, _)| path.generation() == generation).filter_map(reset).collect()
 }
 
 impl Replica {
@@ -169,7 +150,7 @@ impl Replica {
             self.read_live(overlay, &delta.key, &Scope::Glance, (Omit::Expired, now.wall_ms))?
         };
         let mut is_truncated = rows.len() >= GLANCE;
-        let mut seen = reset_increments(delta, &rows);
+        let resets = resets(delta, &rows);
         let mut object = without_write(delta, rows);
         object.end_by(as_of);
         let stays = |entry: &Entry| entry.life != generation || !is_moving(entry.dot);
@@ -205,11 +186,13 @@ impl Replica {
         let apart = beside.first().is_some_and(|entry| object.deadline_of(entry.life, None) != ends_ms);
         // Pre-removed dots count as known too.
         let state = self.state(overlay, partition)?;
-        seen.join(&state.seen);
+        let mut seen = state.seen.clone();
         for dot in state.dead.iter().copied().chain(floored) {
             seen.insert(dot);
         }
-        Ok(Some(Box::new(PlacementReport { news, ended, beside, apart, gone, seen })))
+        let mut report = PlacementReport { news, ended, beside, apart, gone, seen };
+        resets.iter().for_each(|(path, upto)| report.add_reset(path, *upto));
+        Ok(Some(Box::new(report)))
     }
 
     /// Returns the state of `entry` on this replica. An increment that a counter reset covers is reported as reset,

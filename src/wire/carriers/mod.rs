@@ -16,6 +16,7 @@
 //! | `abridged` | a read without the key's garbage | a reserved digest in `Body::Read` |
 //! | `attempt` | an earlier attempt with an unknown outcome | `Request::alike` together with `Request::mixes` |
 //! | `first_reply` | the reply to a write, for its retries | a delta's anchor, a log entry's row, or further operation IDs |
+//! | `resets` | the increments that an owner has reset | further incarnations in `PlacementReport::seen` |
 //! | `scan` | the namespace of a key scan; `SCAN TYPE zset` | the top bytes of the limit; the top bit of the count |
 //! | `scan` | a result of the change feed | the only key of a `ScanPage` |
 //! | `probe` | a probe of a peer's health | `Body::AskTallied` without operation IDs |
@@ -31,6 +32,7 @@ mod indexed_read;
 pub(crate) mod op;
 pub(crate) mod probe;
 pub(crate) mod reply;
+mod resets;
 pub(crate) mod scan;
 pub(crate) mod scope;
 pub(crate) mod stretch;

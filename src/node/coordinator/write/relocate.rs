@@ -30,6 +30,13 @@ pub struct Move {
     pub ends: bool,
 }
 
+/// An entry from which the coordinator concluded that a generation is live.
+struct Witness {
+    dot: Dot,
+    /// True for a counter's total that the reporting owner has reset, whether or not it has received that total.
+    is_reset: bool,
+}
+
 /// Decides whether `delta` must move to another TTL generation (the part of a key's history that shares one expiry).
 /// `strays` is an owner's report that its rows contradict what the coordinator assumed. Returns `None` if the write is
 /// in the right generation, or if the owner knows less than the coordinator.
@@ -111,19 +118,26 @@ pub fn decide(
     }
     // The witnesses are the entries that showed the generation to be live, and those that the delta replaced.
     let own = |dot: Dot| delta.mutations.iter().any(|mutation| mutation.dot == dot);
-    let known = stands_beside.visible_entries(wall_ms).filter(|entry| entry.life == generation).map(|entry| entry.dot);
-    let known = known.filter(|dot| !own(*dot) && !since(*dot));
+    let known = stands_beside.visible_entries(wall_ms).filter(|entry| entry.life == generation);
+    let known = known
+        .filter(|entry| !own(entry.dot) && !since(entry.dot))
+        .map(|entry| Witness { dot: entry.dot, is_reset: strays.has_reset(&entry.path, entry.dot.counter) });
+    // The first increment names a total that the delta has extended, but a reset must also cover the last one.
+    let previous = delta.basis.as_ref().and_then(|basis| basis.added).unwrap_or(0);
     let counted = effects().filter_map(|(dot, effect)| match effect.put {
-        Some(Put::Tally { run, .. }) => Some(Dot { counter: run + 1, ..dot }).filter(|first| *first != dot),
+        Some(Put::Tally { run, .. }) if run + 1 != dot.counter => {
+            let is_reset = strays.has_reset(&effect.path, previous.max(run + 1));
+            Some(Witness { dot: Dot { counter: run + 1, ..dot }, is_reset })
+        }
         _ => None,
     });
     // A string value needs no witness.
     let alone = effects().any(|(_, effect)| matches!(effect.put, Some(Put::Register { .. })));
     let gone = beside.map(|entry| entry.dot).filter(|_| strays.gone);
     let mut witnesses = known
-        .chain(replaced())
+        .chain(replaced().map(|dot| Witness { dot, is_reset: false }))
         .chain(counted)
-        .filter(|dot| !alone && Some(*dot) != gone && !is_provisional(*dot))
+        .filter(|it| !alone && Some(it.dot) != gone && !is_provisional(it.dot))
         .peekable();
     let missed = match witnesses.peek() {
         None => unknown || strays.gone,
@@ -133,7 +147,7 @@ pub fn decide(
         {
             false
         }
-        Some(_) => witnesses.all(|dot| strays.seen.contains(dot)),
+        Some(_) => witnesses.all(|it| it.is_reset || strays.seen.contains(it.dot)),
     };
     (missed || closed).then(|| Move { joins: if alone { TargetGeneration::New } else { joins() }, ended, ends })
 }

@@ -14,6 +14,8 @@ use crate::data::id::OpId;
 use crate::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, RequestError, Response, SetExpiry};
 use crate::data::path::PLACES;
 use crate::node::coordinator::plan;
+use crate::node::io::Traffic;
+use crate::wire::message::Body;
 
 /// After a stall all request deadlines have passed, but the peers' replies may be waiting unread.
 #[test]
@@ -302,6 +304,25 @@ fn an_addition_inherits_no_ttl_from_increments_that_an_owner_knows_only_as_reset
             }
         }
     }
+}
+
+/// Node 1 has missed the field that keeps the hash alive, and node 2 has missed the TTL and the counter's removal.
+#[test]
+fn a_reset_says_nothing_about_a_field_that_was_written_between_its_increments() {
+    let count = || Op::HashIncrement { field: "count".into(), by: Decimal::from_integer(1), integer: true };
+    let write = |field: &'static str| Op::HashSet { fields: vec![(field.into(), "v".into())], absent_only: false };
+    let mut net = Cluster::scripted();
+    net.loses = |it| it.traffic == Traffic::Background || matches!(it.body(), Some(Body::Repair { .. }));
+    let ends_ms = net.now.wall_ms + 1_000;
+    net.finish(0, count(), None).unwrap();
+    net.finish(0, write("old"), Some(1)).unwrap();
+    net.finish(0, count(), None).unwrap();
+    net.finish(0, expire_at(ends_ms), Some(2)).unwrap();
+    net.finish(0, Op::HashRemove { fields: vec!["count".into()] }, Some(2)).unwrap();
+    net.finish(2, write("new"), Some(0)).unwrap();
+    net.assert_reads_everywhere(&Op::Deadline, &Reply::Deadline(Some(Some(ends_ms))));
+    net.skip_ms(2_000);
+    net.assert_reads_everywhere(&Op::HashAll, &Reply::Pairs(Vec::new()));
 }
 
 /// The coordinator has the key's only entry, but none of its expiry rows.
