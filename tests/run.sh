@@ -79,9 +79,8 @@ suites=$(cut -d : -f 1 "$work/chosen" | uniq)
 ) >"$work/beside.log" 2>&1 &
 beside=$!
 for suite in $suites; do
-	# The default tier's tests of node processes mostly wait, so six run at once. The slow ones would cause timeouts that way.
-	case $tier:$suite in default:cluster | default:compat | default:redis) threads=6 ;; *) threads=$(nproc) ;; esac
-	run_suite "$suite" tests "$threads"
+	# With more tests than cores, a development build's lane can wait for the CPU until its peers take it for failed.
+	run_suite "$suite" tests "$(nproc)"
 	run_suite "$suite" alone 1
 done
 wait $beside
