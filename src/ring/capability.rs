@@ -1,4 +1,4 @@
-//! What each cluster version adds. Code asks a view, a record or a link for a capability, and compares no version numbers.
+//! The capabilities of each cluster version. Code asks a view, a record or a link for a capability, and compares no version numbers.
 //!
 //! The protocol versions of links have the same numbers. A capability never moves, because released nodes rely on its version.
 

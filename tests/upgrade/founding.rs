@@ -1,4 +1,4 @@
-//! A wiped majority that runs the current build, and the return of a member that has the data and an older release.
+//! Empty nodes of the current build beside a member with an older release, which either has the data or is empty too.
 
 use tidewater::devcluster::process::Signal;
 
@@ -24,10 +24,28 @@ async fn a_member_of_542bf59b_returns_to_a_wiped_majority() {
     old_member_returns("TIDEWATER_542BF59B", 9).await;
 }
 
+/// That release knows no provisional record, so the two founders may have different versions until n3 arrives.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_founder_of_542bf59b_completes_a_new_majority() {
+    let mut cluster = Cluster::start_old("TIDEWATER_542BF59B", 3).await;
+    for node in [3, 2, 1] {
+        cluster.stop(node, Signal::Terminate).await;
+        std::fs::remove_dir_all(&cluster.nodes.node(node).store).expect("removed");
+    }
+    cluster.spawn(1, New).await;
+    cluster.spawn(2, Old).await;
+    write(&cluster, 1, "before", "quorum").await;
+    write(&cluster, 2, "meanwhile", "quorum").await;
+    cluster.start(3, New).await;
+    write(&cluster, 1, "after", "all").await;
+    cluster.expect(New, IN_SYNC, 0).await;
+    check(&cluster).await;
+}
+
 async fn old_member_returns(variable: &str, version: u64) {
     let mut cluster = Cluster::start_old(variable, 3).await;
     until_version(&cluster, &[1, 2, 3], version).await;
-    write(&cluster, "before", "all").await;
+    write(&cluster, 1, "before", "all").await;
     for node in [3, 2, 1] {
         cluster.stop(node, Signal::Terminate).await;
     }
@@ -37,13 +55,13 @@ async fn old_member_returns(variable: &str, version: u64) {
     }
     let newest = cluster.newest_versions().await;
     until_version(&cluster, &[1, 2], newest.cluster).await;
-    write(&cluster, "meanwhile", "quorum").await;
+    write(&cluster, 1, "meanwhile", "quorum").await;
     let newer_types = ["RPUSH list a b", "ZADD scores 1 a 2 b", "XADD stream 1-1 a 1"];
     cluster.nodes.resp(1).await.run_all(&newer_types).await;
 
     cluster.start(3, Old).await;
     until_version(&cluster, &[1, 2, 3], version).await;
-    write(&cluster, "after", "all").await;
+    write(&cluster, 1, "after", "all").await;
     cluster.expect(New, IN_SYNC, 0).await;
     check(&cluster).await;
 
@@ -66,11 +84,11 @@ async fn until_version(cluster: &Cluster, nodes: &[u16], version: u64) {
     }
 }
 
-async fn write(cluster: &Cluster, name: &str, level: &str) {
-    drop(cluster.resp(1).await);
-    let mut resp = cluster.nodes.resp(1).await;
+async fn write(cluster: &Cluster, node: u16, name: &str, level: &str) {
+    drop(cluster.resp(node).await);
+    let mut resp = cluster.nodes.resp(node).await;
     let line = |command: &str| format!("TW.WITH WRITE {level} -- {}", command.replace('%', name));
-    until("n1 takes a write", WAIT_MAX, async || resp.line(&line("SET % 1")).await == "+OK").await;
+    until("the node takes a write", WAIT_MAX, async || resp.line(&line("SET % 1")).await == "+OK").await;
     let commands =
         ["SADD set % gone:%", "SREM set gone:%", "HSET hash % 1", "INCR count", "SET gone:% 1", "DEL gone:%"];
     resp.run_all(&commands.map(line)).await;

@@ -64,7 +64,7 @@ impl FounderMark {
     }
 }
 
-/// What a founder knows about the other founders.
+/// A founder's knowledge of the other founders.
 #[derive(Default)]
 pub(super) struct Founders {
     /// Those that have announced themselves to this process.

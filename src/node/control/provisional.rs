@@ -1,7 +1,7 @@
 //! Lets a majority of founders serve at the latest version while the other members are absent.
 //!
-//! An absent member may be late, or it may hold the data of a cluster whose other disks were lost. The founders cannot tell,
-//! so they decide nothing that would lock it out. They use a *provisional* record, which has the latest version but still
+//! An absent member may be late, or it may hold the data of a cluster whose other disks were lost. Both cases look alike,
+//! so the founders decide nothing that would lock it out. They use a *provisional* record, which has the latest version but still
 //! epoch 0. Such a record gives the cluster no ID and refuses no link, and any agreed record replaces it.
 //!
 //! ```text
