@@ -43,11 +43,11 @@ exemptions! {
     /// A write or removal is gone.
     AllCopiesLost = "all_copies_lost", Unavoidable("every disk that held the write has lost it");
     /// Two quorums need not intersect, because a node that held the key lost data between them.
-    CopyLost = "copy_lost", Manual("consistency.md", "Guarantees");
+    CopyLost = "copy_lost", Manual("exceptions.md", "An acknowledged write is lost");
     /// A removal found an entry gone, and the earlier removal was then lost.
-    EarlierRemovalLost = "earlier_removal_lost", Manual("consistency.md", "Guarantees");
+    EarlierRemovalLost = "earlier_removal_lost", Manual("exceptions.md", "A deleted value returns");
     /// A node handled the write below the cluster version that gives the guarantee.
-    OldVersion = "old_version", Manual("consistency.md", "Guarantees");
+    OldVersion = "old_version", Manual("exceptions.md", "Upgrades and clocks");
     /// A removal need not have read an earlier write, because their levels do not intersect.
     UnseenWrite = "unseen_write", Manual("data-types.md", "Removals");
     /// An owner that has missed an earlier write still returns a removed entry.
@@ -160,6 +160,7 @@ mod tests {
             "backup.md",
             "consistency.md",
             "data-types.md",
+            "exceptions.md",
             "failures.md",
             "redis-compatibility.md",
             "streams.md",
