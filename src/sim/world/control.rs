@@ -167,6 +167,14 @@ impl World {
             self.count("sim_sole_members_superseded", 1);
             return self.replace_retired(at);
         }
+        // A wiped sole member that hears no peer founds a second cluster. The checkers follow one cluster, so they can take the
+        // second for the first only if both have one version. Otherwise the operator rejoins the node before it serves.
+        let has_founded_alone = node.placement.epoch() == 0 && state.may_vote && state.record.has_sole_member(node.id);
+        let first = self.moves.as_ref().and_then(|moves| moves.epochs.get(&1)).filter(|_| state.record.epoch == 1);
+        if has_founded_alone && first.is_some_and(|first| first.record.version < state.record.version) {
+            self.count("sim_second_clusters", 1);
+            return self.replace_retired(at);
+        }
         if out.must_store {
             let is_vote =
                 (state.record.epoch, state.record.version) == (node.placement.epoch(), node.placement.version());
