@@ -101,6 +101,7 @@ use crate::node::io::ShardOptions;
 use crate::node::log_records;
 use crate::node::membership::Membership;
 use crate::node::replica::Overlay;
+use crate::node::replica::ordered::backfill::index_newer_types;
 use crate::node::shard::Shard;
 use crate::ring::lanes::LaneMap;
 use crate::ring::layout::Layout;
@@ -223,6 +224,9 @@ impl Host {
         let was_superseded = SupersededMark::exists(&*store)?;
         let successor = ListedAddress::load_mark(&*store)?;
         let state = control::initial_state(config, settings, &identity, &folder, &*store, &*launcher, stop).await?;
+        if let keys @ 1.. = index_newer_types(&*store, state.record.version, start.starts)? {
+            tracing::info!(keys, "indexed the keys whose types the previous release did not know");
+        }
         let evidence =
             Evidence { me, start, folder: &folder, store: &*store, record: &state.record, identity: &identity };
         let incarnation = evidence.choose(quick).await?;

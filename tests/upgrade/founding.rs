@@ -56,7 +56,8 @@ async fn old_member_returns(variable: &str, version: u64) {
     let newest = cluster.newest_versions().await;
     until_version(&cluster, &[1, 2], newest.cluster).await;
     write(&cluster, 1, "meanwhile", "quorum").await;
-    let newer_types = ["RPUSH list a b", "ZADD scores 1 a 2 b", "XADD stream 1-1 a 1"];
+    let newer_types =
+        ["RPUSH list a b", "ZADD scores 1 a 2 b", "PFADD seen a b", "XADD stream 1-1 a 1", "XGROUP CREATE stream g 0"];
     cluster.nodes.resp(1).await.run_all(&newer_types).await;
 
     cluster.start(3, Old).await;
@@ -72,8 +73,14 @@ async fn old_member_returns(variable: &str, version: u64) {
     cluster.until_at(newest).await;
     cluster.expect(New, IN_SYNC, 0).await;
     check(&cluster).await;
-    let lengths = cluster.nodes.resp(3).await.pipeline(["LLEN list", "ZCARD scores", "XLEN stream"]).await;
-    assert_eq!(lengths, [":2", ":2", ":1"]);
+    for (node, level) in [(1, "one"), (3, "one"), (2, "all"), (3, "all")] {
+        let reads = ["LLEN list", "LINDEX list 1", "ZCARD scores", "ZRANK scores b", "PFCOUNT seen", "XLEN stream"];
+        let reads = reads.map(|read| format!("TW.WITH READ {level} -- {read}"));
+        let replies = cluster.nodes.resp(node).await.pipeline(reads).await;
+        assert_eq!(replies, [":2", "b", ":2", ":1", ":2", ":1"], "n{node} at {level}");
+    }
+    let delivered = cluster.nodes.resp(3).await.line("XREADGROUP GROUP g c STREAMS stream >").await;
+    assert!(delivered.contains("1-1"), "{delivered}");
 }
 
 async fn until_version(cluster: &Cluster, nodes: &[u16], version: u64) {

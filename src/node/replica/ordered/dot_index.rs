@@ -98,7 +98,7 @@ impl Replica {
     }
 }
 
-/// Returns the index entries that the rows of one key imply, for the simulator to compare with the stored ones.
+/// Returns the index entries that the rows of one key imply.
 pub(super) fn implied_by(prefix: &[u8], object: &Object) -> Vec<(Vec<u8>, Vec<u8>)> {
     let (mut entries, mut firsts) = (Vec::new(), Firsts::new());
     for (id, row) in object.rows.iter().filter_map(|(path, row)| Some((Section::ENTRIES.name_at(path)?, row))) {

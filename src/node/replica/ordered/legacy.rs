@@ -66,7 +66,7 @@ pub(super) fn descending(prefix: &[u8], key: &[u8]) -> Option<Vec<u8>> {
     Some(twin)
 }
 
-/// Converts the index `entries` of one key to their form below cluster version 9, for the simulator's checker.
+/// Converts the index `entries` of one key to their form below cluster version 9.
 pub(crate) fn earlier_forms(prefix: &[u8], mut entries: Vec<(Vec<u8>, Vec<u8>)>) -> Vec<(Vec<u8>, Vec<u8>)> {
     entries.sort();
     let (section, mut earlier) = (section_start(prefix, LIST_ENTRIES), Vec::new());

@@ -315,7 +315,7 @@ impl Replica {
     }
 }
 
-/// Returns the index entries that the rows of one key imply, for the simulator to compare with the stored ones.
+/// Returns the index entries that the rows of one key imply.
 pub(super) fn implied_by(prefix: &[u8], object: &Object) -> Vec<(Vec<u8>, Vec<u8>)> {
     let (mut arena, mut headers) = (Arena::default(), BTreeMap::<Vec<u8>, Vec<Chain>>::new());
     let mut entries = Vec::from_iter(object.rows.iter().filter_map(|(path, row)| {

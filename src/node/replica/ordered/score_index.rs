@@ -370,7 +370,7 @@ fn entries(prefix: &[u8], field: &Bytes, rows: &Object) -> BTreeMap<Vec<u8>, &'s
     entries
 }
 
-/// Returns the index entries that the rows of one key imply, for the simulator to compare with the stored ones.
+/// Returns the index entries that the rows of one key imply.
 pub(crate) fn implied_by(prefix: &[u8], object: &Object) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut fields: BTreeMap<Bytes, Object> = BTreeMap::new();
     for (path, row) in &object.rows {
