@@ -1,4 +1,4 @@
-//! A link: one QUIC connection to one peer, carrying frames in three priority classes, plus datagrams.
+//! A link: one QUIC connection to one peer, carrying frames on streams of different priorities, plus datagrams.
 //!
 //! ```text
 //!   any thread: send --> [queue: encoded on entry, bounded] --wake--> writer task --> quinn --> UDP
@@ -22,6 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use quinn::{Connection, ConnectionError, ConnectionStats, RecvStream, SendDatagramError, SendStream, VarInt};
 use tokio::io::AsyncReadExt;
 use tokio::time::Instant;
@@ -31,7 +32,6 @@ use super::options::NetOptions;
 use super::stats::{NetStats, add};
 use super::task;
 use super::tls::{PeerIdentity, Protocol};
-use crate::ring::capability::Capability;
 use crate::wire::frame::{Class, FrameError, FrameReader, FrameWriter, Gathered};
 use crate::wire::transit::TransitDelay;
 
@@ -39,17 +39,41 @@ use crate::wire::transit::TransitDelay;
 /// dialler's handshake completes before the acceptor has checked the dialler's certificate.
 pub(super) const WELCOME: &[u8; 8] = b"welcome\n";
 
-/// The number of streams per direction on a link between nodes from protocol version 6 on: one per [`Class`] and one
-/// for bulk transfers. Other links have no bulk stream.
-pub(super) const STREAMS_MAX: usize = Class::COUNT + 1;
+/// The streams of a link in one direction, in the order of their IDs, each with its priority.
+const STREAMS: [(Route, i32); 6] = [
+    (Route::Class(Class::Foreground), 0),
+    (Route::Class(Class::Background), -2),
+    (Route::Class(Class::Transfer), -3),
+    (Route::Bulk, -4),
+    (Route::Probes, 1),
+    (Route::LargeWrites, -1),
+];
+pub(super) const STREAMS_MAX: usize = STREAMS.len();
 
 /// The stream on which a frame is sent.
+///
+/// Every link has a stream for each [`Class`]. A link between nodes has as many of the others as its peer allows, and the
+/// receiver sees their frames as [`Class::Background`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Route {
     Class(Class),
-    /// Pages of bulk transfers. Peer links of version 6 or later give them their own stream, with the lowest priority.
-    /// On other links they share the background stream. The receiver sees them as [`Class::Background`].
+    /// Pages of bulk transfers.
     Bulk,
+    /// The small messages that show that a node is alive.
+    Probes,
+    LargeWrites,
+}
+
+impl Route {
+    /// Returns the index of the route's stream, or of its substitute on a link with only `count` streams.
+    fn index(self, count: usize) -> usize {
+        let substitute = match self {
+            Self::Class(class) => return class.index(),
+            Self::Bulk => Class::Background,
+            Self::Probes | Self::LargeWrites => Class::Foreground,
+        };
+        STREAMS[..count].iter().position(|(route, _)| *route == self).unwrap_or(substitute.index())
+    }
 }
 
 /// Write rounds before the writer yields to other tasks.
@@ -164,6 +188,7 @@ struct Inner {
     negotiated: Negotiated,
     dialled: bool,
     connection: Connection,
+    stream_count: usize,
     queue: Mutex<Queue>,
     queue_bytes_max: usize,
     queue_frames_max: usize,
@@ -274,11 +299,7 @@ impl Link {
 
     /// Like [`Link::send_all`], for any stream.
     pub(crate) fn send_all_on(&self, route: Route, frames: &[Bytes]) -> (usize, Result<(), SendError>) {
-        let stream = match route {
-            Route::Class(class) => class.index(),
-            Route::Bulk if self.stream_count() > Class::COUNT => Class::COUNT,
-            Route::Bulk => Class::Background.index(),
-        };
+        let stream = route.index(self.0.stream_count);
         let mut queue = self.0.lock();
         if queue.closed {
             return (0, Err(SendError::Closed));
@@ -308,10 +329,6 @@ impl Link {
             add(&self.0.stats.queue_full, (frames.len() - taken) as u64);
         }
         (taken, outcome)
-    }
-
-    fn stream_count(&self) -> usize {
-        if self.protocol().is_peer() && self.protocol().has(Capability::Record) { STREAMS_MAX } else { Class::COUNT }
     }
 
     /// Returns the bytes and frames queued in `class`, including the batch being written.
@@ -384,11 +401,15 @@ impl Link {
     ) -> Self {
         let waiting =
             || Backlog { frames: FrameWriter::new(options.frame_bytes_max), writing_bytes: 0, writing_frames: 0 };
+        // The handshake has stated how many streams the peer allows. Opening one is free until data is written.
+        let wanted = if negotiated.protocol.is_peer() { STREAMS_MAX } else { Class::COUNT };
+        let streams = Vec::from_iter((0..wanted).map_while(|_| connection.open_uni().now_or_never()?.ok()));
         let link = Self(Arc::new(Inner {
             id,
             negotiated,
             dialled: welcomed.is_some(),
             connection,
+            stream_count: streams.len(),
             queue: Mutex::new(Queue { classes: std::array::from_fn(|_| waiting()), writer: None, closed: false }),
             queue_bytes_max: options.queue_bytes_max,
             queue_frames_max: options.queue_frames_max,
@@ -403,7 +424,7 @@ impl Link {
             opened: entropy::instant(),
             transit: Mutex::default(),
         }));
-        task::spawn(write(link.clone()));
+        task::spawn(write(link.clone(), streams));
         task::spawn(read_datagrams(link.clone(), sink.clone()));
         task::spawn(supervise(link.clone(), welcomed, sink));
         link
@@ -505,9 +526,11 @@ async fn read_datagrams(link: Link, sink: Arc<dyn Sink>) {
     }
 }
 
-async fn write(link: Link) {
+async fn write(link: Link, streams: Vec<SendStream>) {
     let _guard = CloseOnPanic(&link);
-    let Some(mut outgoing) = Outgoing::open(&link).await else { return };
+    let Some(mut outgoing) = Outgoing::new(&link, streams) else {
+        return link.close(CloseCode::BadFrame, "the peer allows too few streams");
+    };
     poll_fn(|context| outgoing.poll(&link, context)).await;
 }
 
@@ -524,13 +547,15 @@ struct Stream {
 }
 
 impl Outgoing {
-    /// Opens all streams, which is free until data is written. Returns `None` if the link has ended.
-    async fn open(link: &Link) -> Option<Self> {
-        let mut streams = Vec::with_capacity(STREAMS_MAX);
-        for index in 0..link.stream_count() {
-            let stream = link.0.connection.open_uni().await.ok()?;
+    /// Returns `None` if the link has ended, or if a class has no stream.
+    fn new(link: &Link, opened: Vec<SendStream>) -> Option<Self> {
+        if opened.len() < Class::COUNT {
+            return None;
+        }
+        let mut streams = Vec::with_capacity(opened.len());
+        for (stream, (_, priority)) in opened.into_iter().zip(STREAMS) {
             // Priorities also order the data that quinn has already buffered.
-            stream.set_priority(-(index as i32)).ok()?;
+            stream.set_priority(priority).ok()?;
             streams.push(Stream { stream, batch: Gathered::default(), at: 0, blocked: false });
         }
         if !link.0.dialled {
@@ -639,5 +664,17 @@ fn link_end(error: ConnectionError) -> LinkEnd {
             LinkEnd { by: EndedBy::Network, code: None, text: "no packet received within the idle timeout".to_owned() }
         }
         other => LinkEnd { by: EndedBy::Network, code: None, text: other.to_string() },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_of_an_earlier_release_gets_every_frame_on_a_stream_that_it_allows() {
+        for (count, indexes) in [(3, [0, 1, 2, 1, 0, 0]), (4, [0, 1, 2, 3, 0, 0]), (6, [0, 1, 2, 3, 4, 5])] {
+            assert_eq!(STREAMS.map(|(route, _)| route.index(count)), indexes);
+        }
     }
 }

@@ -10,8 +10,8 @@
 //!
 //! Each process has one endpoint, which dials and accepts on one UDP socket. A link (one QUIC connection) has one
 //! long-lived unidirectional stream per direction and [`Class`](crate::wire::frame::Class): stream 0 is foreground, 1
-//! background, 2 large replies. Peer links of version 6 add stream 3 for bulk transfers. Messages are frames on these
-//! streams, because opening a stream costs ten times as much as a frame. Queued frames are written together, and
+//! background, 2 large replies. Links between nodes add streams for bulk transfers, probes and large writes.
+//! Messages are frames on these streams, because opening a stream costs ten times as much as a frame. Queued frames are written together, and
 //! received frames are delivered together.
 //!
 //! This layer trusts the cluster's certificate authority ([`tls`]), and relies on QUIC for integrity and for order

@@ -94,7 +94,7 @@ impl NetOptions {
         let idle = IdleTimeout::from(VarInt::from_u32(self.idle_timeout_ms as u32));
         transport.max_idle_timeout(Some(idle)).keep_alive_interval(Some(Duration::from_millis(self.keep_alive_ms)));
 
-        // One stream per direction and class, and one for bulk transfers. Tidewater peers never open more.
+        // A peer learns from this limit which streams it may use.
         transport.max_concurrent_uni_streams(VarInt::from_u32(STREAMS_MAX as u32));
         transport.max_concurrent_bidi_streams(VarInt::from_u32(0));
 
@@ -104,7 +104,7 @@ impl NetOptions {
         let stream = u64::from(self.stream_window_bytes);
         let link = stream * STREAMS_MAX as u64 * 2;
         transport.stream_receive_window(VarInt::from_u32(self.stream_window_bytes));
-        transport.receive_window(VarInt::from_u64(link).expect("four clamped windows fit in 62 bits"));
+        transport.receive_window(VarInt::from_u64(link).expect("the clamped windows fit in 62 bits"));
         transport.send_window(link);
         // Each stream has its own priority, so fairness between equal priorities never applies.
         transport.send_fairness(false);

@@ -4,8 +4,9 @@ use std::hash::{Hash, Hasher};
 use std::mem::discriminant;
 use std::sync::Arc;
 
-use super::outbound::{LARGE_CLASS, reply_payload_bytes};
+use super::outbound::reply_payload_bytes;
 use super::prefetch::Waiting;
+use super::streams::LARGE_CLASS;
 use super::{BATCH_INPUTS_MAX, BATCH_US_MAX, Lane};
 use crate::data::clock::Now;
 use crate::data::id::{NodeId, OpId};

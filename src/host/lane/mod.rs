@@ -19,6 +19,7 @@ mod observer;
 mod outbound;
 mod prefetch;
 mod scans;
+mod streams;
 mod traced;
 mod worker;
 

@@ -6,17 +6,16 @@ use std::sync::atomic::Ordering;
 
 use super::Lane;
 use super::admit::TOO_MANY_LARGE_READS;
+use super::streams::{LARGE_CLASS, Streams};
 use crate::data::id::NodeId;
 use crate::data::op::{RequestError, Response};
 use crate::data::row::{Register, Row};
-use crate::host::admission::LARGE_BYTES;
 use crate::host::clock;
 use crate::host::handle::WeakHandle;
 use crate::host::peers::SendError;
 use crate::host::reply::{ANSWER_BYTES_MAX, reply_bytes};
 use crate::net::link::Route;
 use crate::node::effects::{Effects, Outgoing};
-use crate::node::io::Traffic;
 use crate::node::scheduler::Work;
 use crate::wire::feed::{self, FeedBody};
 use crate::wire::frame::{Class, FrameError};
@@ -31,8 +30,6 @@ use crate::wire::zone::ZoneBody;
 const FRAME_MESSAGES_BYTES: usize = 128 << 10;
 /// The most messages for which a new frame reserves memory.
 const FRAME_CAPACITY: usize = 128;
-/// Large replies use their own stream, so that they neither delay small messages nor fill their queue.
-pub(super) const LARGE_CLASS: Class = Class::Transfer;
 /// While more bytes than this wait on a peer's `LARGE_CLASS` stream, the reply to a large read is not encoded, and the
 /// peer gets a refusal instead.
 const LARGE_QUEUE_BYTES_MAX: usize = 48 << 20;
@@ -88,25 +85,22 @@ impl Lane {
     /// Groups messages into frames by peer and stream.
     fn pack(&mut self, sends: &mut Vec<Outgoing>) -> VecDeque<Frame> {
         let mut frames: VecDeque<Frame> = VecDeque::new();
-        let count = sends.len();
-        for (at, Outgoing { to, epoch, traffic, mut message }) in sends.drain(..).enumerate() {
+        let (count, streams) = (sends.len(), Streams::of(sends));
+        for (at, send) in sends.drain(..).enumerate() {
+            let mut bytes = encoded_size(&send.message);
+            let mut route = streams.route(&send, bytes);
+            let Outgoing { to, epoch, mut message, .. } = send;
             let is_read = self.admission.finish_peer_read(to, &message);
-            let mut bytes = encoded_size(&message);
-            let mut route = match traffic {
-                Traffic::Foreground => Route::Class(Class::Foreground),
-                _ if message.is_page() => Route::Bulk,
-                _ => Route::Class(Class::Background),
-            };
-            if bytes >= LARGE_BYTES && reply_payload_bytes(&message).is_some() {
+            if route == Route::Class(LARGE_CLASS) {
                 let packed = frames.iter().filter(|frame| frame.to == to && frame.route == Route::Class(LARGE_CLASS));
                 let queued_bytes =
                     self.shared.peers.queued_bytes(to, LARGE_CLASS) + packed.map(|frame| frame.bytes).sum::<usize>();
                 if bytes > ANSWER_BYTES_MAX {
                     message.shorten(ANSWER_BYTES_MAX);
+                    route = Route::Class(Class::Foreground);
                 } else if is_read && queued_bytes > LARGE_QUEUE_BYTES_MAX {
                     replace_by_refusal(&self.shared.name, &mut message);
-                } else {
-                    route = Route::Class(LARGE_CLASS);
+                    route = Route::Class(Class::Foreground);
                 }
                 bytes = encoded_size(&message);
             }
@@ -161,7 +155,7 @@ impl Lane {
     fn count_sent(&self, route: Route, frame: &PeerFrame, bytes: usize) {
         let sent_bytes = match route {
             Route::Class(Class::Background) | Route::Bulk => &self.shared.traffic.background_sent_bytes,
-            Route::Class(_) => &self.shared.traffic.foreground_sent_bytes,
+            Route::Class(_) | Route::Probes | Route::LargeWrites => &self.shared.traffic.foreground_sent_bytes,
         };
         sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         if matches!(frame, PeerFrame::Handover { .. }) {
@@ -234,7 +228,7 @@ fn increments_size(message: &Message, packed: &[Message]) -> usize {
 }
 
 /// Estimates the encoded size of a message, for packing frames.
-fn encoded_size(message: &Message) -> usize {
+pub(super) fn encoded_size(message: &Message) -> usize {
     match message.level() {
         Some(LevelBody::Writes(batch)) => return batch.writes.iter().map(|write| 64 + write.delta.bytes()).sum(),
         Some(LevelBody::Acknowledged(_)) => return 64,

@@ -10,3 +10,8 @@ pub(crate) fn encode(ticket: Ticket) -> Body {
 pub(crate) fn is_probe(body: &Body) -> bool {
     matches!(body, Body::AskTallied { op_ids, .. } if op_ids.is_empty())
 }
+
+/// The answer about increments that the peer does not know looks like the answer to a probe.
+pub(crate) fn may_be_answer(body: &Body) -> bool {
+    matches!(body, Body::Tallied { dots: Some(dots), .. } if dots.is_empty())
+}

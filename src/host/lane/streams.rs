@@ -1,0 +1,119 @@
+//! Chooses the stream of each message, so that evidence of life waits behind no data, and a small message behind no large one.
+
+use super::outbound::{encoded_size, reply_payload_bytes};
+use crate::data::id::{NodeId, Partition};
+use crate::host::admission::LARGE_BYTES;
+use crate::net::link::Route;
+use crate::node::effects::Outgoing;
+use crate::node::io::Traffic;
+use crate::wire::carriers::probe;
+use crate::wire::forwarding::{Forwarding, ForwardingBody};
+use crate::wire::frame::Class;
+use crate::wire::levels::LevelBody;
+use crate::wire::message::Body;
+use crate::wire::shard_message::Message;
+
+/// The stream of large replies. Its queue limits how many large reads a lane admits.
+pub(super) const LARGE_CLASS: Class = Class::Transfer;
+
+/// The streams of one batch's messages.
+pub(super) struct Streams {
+    /// The peers and partitions to which the batch sends a large write.
+    large_writes: Vec<(NodeId, Partition)>,
+}
+
+impl Streams {
+    pub fn of(sends: &[Outgoing]) -> Self {
+        let writes = sends.iter().filter(|send| send.traffic == Traffic::Foreground && is_write(&send.message));
+        let large = writes.filter(|send| encoded_size(&send.message) >= LARGE_BYTES);
+        Self { large_writes: large.map(|send| (send.to, send.message.partition())).collect() }
+    }
+
+    /// Returns the stream of a message whose estimated size is `bytes`.
+    pub fn route(&self, Outgoing { to, traffic, message, .. }: &Outgoing, bytes: usize) -> Route {
+        let is_large = bytes >= LARGE_BYTES;
+        match traffic {
+            _ if is_large && reply_payload_bytes(message).is_some() => Route::Class(LARGE_CLASS),
+            Traffic::Foreground if shows_life(message) => Route::Probes,
+            // A write's marker and its stored reply must arrive ahead of it, so they share its stream.
+            Traffic::Foreground if is_write(message) && self.large_writes.contains(&(*to, message.partition())) => {
+                Route::LargeWrites
+            }
+            // A serial leader's proposals and decisions are useful only in their order.
+            Traffic::Foreground if is_large && message.is_forward() && message.serial().is_none() => Route::LargeWrites,
+            Traffic::Foreground => Route::Class(Class::Foreground),
+            _ if message.is_page() => Route::Bulk,
+            _ => Route::Class(Class::Background),
+        }
+    }
+}
+
+fn is_write(message: &Message) -> bool {
+    matches!(message.body(), Some(Body::Replicate { .. }))
+}
+
+/// Returns true for the messages whose delay would make a healthy node seem to have failed.
+fn shows_life(message: &Message) -> bool {
+    use ForwardingBody::{AskClock, Clock, Renew};
+    message.body().is_some_and(|body| probe::is_probe(body) || probe::may_be_answer(body))
+        || matches!(
+            message.level(),
+            Some(LevelBody::Forwarding(Forwarding { body: AskClock { .. } | Clock { .. } | Renew { .. }, .. }))
+        )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::clock::Hlc;
+    use crate::data::mutation::Delta;
+    use crate::data::op::{Key, Op, Request};
+    use crate::wire::forwarding::Leg;
+    use crate::wire::levels::LevelMessage;
+    use crate::wire::message::{PeerMessage, Role};
+
+    const SMALL: Route = Route::Class(Class::Foreground);
+
+    fn data(partition: u16, body: Body) -> Message {
+        PeerMessage { partition: Partition(partition), body }.into()
+    }
+
+    fn write(partition: u16, bytes: usize) -> Message {
+        let (key, mutations) = (Key::new("k".repeat(bytes)), Vec::new());
+        let delta = Delta { key, op_id: None, remember: false, made: Hlc(0), basis: None, mutations }.into();
+        data(partition, Body::Replicate { ticket: 7, delta, role: Role::Owner, sync: false })
+    }
+
+    fn routes<const N: usize>(messages: [Message; N]) -> [Route; N] {
+        let sends = messages.map(|message| Outgoing { to: NodeId(1), epoch: 1, traffic: Traffic::Foreground, message });
+        let streams = Streams::of(&sends);
+        sends.map(|send| streams.route(&send, encoded_size(&send.message)))
+    }
+
+    #[test]
+    fn a_large_write_takes_only_the_single_writes_of_its_partition_along() {
+        let forward = |bytes| {
+            let request = Request::new(Key::new("k"), Op::SetAdd { members: vec![vec![0; bytes].into()] });
+            data(0, Body::Forward { ticket: 7, request })
+        };
+        let batch = [write(0, 1), write(1, 1), write(0, LARGE_BYTES), forward(1), forward(LARGE_BYTES)];
+        assert_eq!(routes(batch), [Route::LargeWrites, SMALL, Route::LargeWrites, SMALL, Route::LargeWrites]);
+        assert_eq!(routes([write(0, 1)]), [SMALL]);
+    }
+
+    #[test]
+    fn probes_searches_and_renewals_wait_behind_no_data() {
+        let relayed = |body| {
+            let body = LevelBody::Forwarding(Forwarding { leg: Leg::To(NodeId(2)), body });
+            Message::from(LevelMessage { partition: Partition(0), body })
+        };
+        let batch = [
+            data(0, probe::encode(7)),
+            data(0, Body::Tallied { ticket: 7, dots: Some(Vec::new()) }),
+            relayed(ForwardingBody::AskClock { asked_us: 1, is_urgent: true }),
+            relayed(ForwardingBody::Clock { asked_us: 1, mono_us: 2, wall_ms: 3 }),
+            relayed(ForwardingBody::Renew { ticket: 7, until_us: 4 }),
+        ];
+        assert_eq!(routes(batch), [Route::Probes; 5]);
+    }
+}
