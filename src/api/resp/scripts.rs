@@ -32,7 +32,7 @@ const DIRECTORY_WAIT: Duration = Duration::from_millis(25);
 const RUNNING_MAX: usize = 64;
 /// A script that has not fitted into a lane keeps its other [`Venue`] for this long, because its next attempts would be wasted too.
 const UNFIT_US: u64 = 60_000_000;
-/// The most such scripts that a node remembers.
+/// The most pairs of such a script and a slot that a node remembers. It forgets the oldest first.
 const UNFIT_MAX: usize = 1_024;
 /// The key whose first reachable owner keeps the script directory. The key itself is never read or written.
 const DIRECTORY_KEY: &str = "tidewater:scripts";
@@ -46,12 +46,15 @@ pub(super) enum Venue {
     Thread,
 }
 
+/// A script and the slot of its keys. A script that is too long for one queue may still be short for all others.
+pub(super) type Placed = (ScriptId, u16);
+
 /// The scripts of one RESP server.
 pub(super) struct Scripts {
     settings: UnitSettings,
     cache: Mutex<ScriptCache>,
     /// The scripts that a lane has found unfit, each with its venue and the monotonic time until which that applies.
-    unfit: Mutex<BTreeMap<ScriptId, (Venue, u64)>>,
+    unfit: Mutex<BTreeMap<Placed, (Venue, u64)>>,
     threads: Arc<Semaphore>,
     slices: Arc<TimeSlices>,
     pub pool: Arc<Pool>,
@@ -94,15 +97,19 @@ impl Scripts {
         Meter::brief(self.settings.script_memory_bytes as usize, self.memory.clone(), until_us)
     }
 
-    pub(super) fn venue(&self, id: &ScriptId, now_us: u64) -> Venue {
-        lock(&self.unfit).get(id).filter(|(_, until_us)| *until_us > now_us).map_or(Venue::Lane, |(venue, _)| *venue)
+    pub(super) fn venue(&self, script: Placed, now_us: u64) -> Venue {
+        lock(&self.unfit)
+            .get(&script)
+            .filter(|(_, until_us)| *until_us > now_us)
+            .map_or(Venue::Lane, |(venue, _)| *venue)
     }
 
-    pub(super) fn set_venue(&self, id: ScriptId, venue: Venue, now_us: u64) {
+    pub(super) fn set_venue(&self, script: Placed, venue: Venue, now_us: u64) {
         let mut unfit = lock(&self.unfit);
-        unfit.retain(|other, (_, until_us)| *until_us > now_us && *other != id);
-        if unfit.len() < UNFIT_MAX {
-            unfit.insert(id, (venue, now_us + UNFIT_US));
+        unfit.insert(script, (venue, now_us + UNFIT_US));
+        if unfit.len() > UNFIT_MAX {
+            let oldest_us = unfit.values().map(|(_, until_us)| *until_us).min().unwrap_or(0);
+            unfit.retain(|_, (_, until_us)| *until_us > oldest_us.max(now_us));
         }
     }
 

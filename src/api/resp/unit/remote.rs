@@ -40,39 +40,49 @@ impl Runner {
         guarantees: &Guarantees,
     ) -> Option<Answer> {
         let terms = self.script_bundle_terms(invocation, source, guarantees)?;
-        if self.server.scripts.venue(&invocation.id, mono_us()) == Venue::Lane
-            && let Some(answer) = self.send_script(invocation, source, terms, Turn::Free { probe: None }).await
-        {
-            return Some(answer);
+        let script = (invocation.id, common_slot(&invocation.declared)?);
+        let mut venue = self.server.scripts.venue(script, mono_us());
+        let (mut turn, mut locks, mut is_queued) = (Turn::Free { probe: None }, None, false);
+        while venue != Venue::Thread {
+            if locks.is_none() && (is_queued || venue == Venue::LaneUnderLocks) {
+                let route = &locks.insert(self.declare(invocation.declared.clone(), None, invocation.terms)).route;
+                if let Err(error) = Box::pin(route.acquire(&self.backend, &self.budget.hung_up)).await {
+                    return Some(Err(error.into()));
+                }
+                turn = Turn::Held { lock_id: route.lock_id(invocation.declared.first()?)?, stamp: None };
+            }
+            match self.send_script(invocation, source, terms, (venue, turn)).await {
+                Ok(answer) => return Some(answer),
+                // Single calls would hold the keys for so long that the next scripts would wait in vain too.
+                Err(Decline::Queued) if locks.is_none() => is_queued = true,
+                Err(Decline::Unfit) => {
+                    let scripts = &self.server.scripts;
+                    let may_fit = venue == Venue::Lane && ignores_receivers(source, &scripts.brief_meter(u64::MAX));
+                    venue = if may_fit { Venue::LaneUnderLocks } else { Venue::Thread };
+                    scripts.set_venue(script, venue, mono_us());
+                }
+                Err(_) => break,
+            }
         }
-        if self.server.scripts.venue(&invocation.id, mono_us()) != Venue::LaneUnderLocks {
-            return None;
-        }
-        let locks = self.declare(invocation.declared.clone(), None, invocation.terms);
-        if let Err(error) = Box::pin(locks.route.acquire(&self.backend, &self.budget.hung_up)).await {
-            return Some(Err(error.into()));
-        }
-        let lock_id = locks.route.lock_id(invocation.declared.first()?)?;
-        Box::pin(self.send_script(invocation, source, terms, Turn::Held { lock_id, stamp: None })).await
+        None
     }
 
-    /// Sends a script's bundle until it runs. Returns `None` if the owner declines it, which may change the script's venue.
+    /// Sends a script's bundle until it runs, or until sending it again in the same way would not help.
     async fn send_script(
         &mut self,
         invocation: &mut Invocation,
         source: &Bytes,
         terms: RequestOptions,
-        mut turn: Turn,
-    ) -> Option<Answer> {
-        let venue = if matches!(turn, Turn::Held { .. }) { Venue::LaneUnderLocks } else { Venue::Lane };
+        (venue, mut turn): (Venue, Turn),
+    ) -> Result<Answer, Decline> {
         let is_read_only = invocation.is_read_only;
         let mut call = ScriptCall {
-            source: None,
+            source: invocation.is_new.then(|| source.clone()),
             keys: Vec::new(),
             arguments: Vec::new(),
             is_read_only,
             is_serial: false,
-            login: self.budget.caller()?.delegation()?,
+            login: self.budget.caller().and_then(|caller| caller.delegation()).ok_or(Decline::NotNow)?,
             peer: String::new(),
             namespace: invocation.namespace,
             consistency: terms.consistency,
@@ -82,7 +92,7 @@ impl Runner {
         };
         let began_us = mono_us();
         loop {
-            self.check_client().ok()?;
+            self.check_client().map_err(|_| Decline::NotNow)?;
             // The invocation gets its inputs back, because the owner may decline the script.
             (call.keys, call.arguments) = (take(&mut invocation.keys), take(&mut invocation.arguments));
             let encoded = codec::encode(&(invocation.id, &call, venue));
@@ -94,20 +104,13 @@ impl Runner {
                     call.source = Some(source.clone());
                     continue;
                 }
-                Ok(Verdict::Declined(Decline::Unfit)) => {
-                    let scripts = &self.server.scripts;
-                    let may_fit = venue == Venue::Lane && ignores_receivers(source, &scripts.brief_meter(u64::MAX));
-                    let next = if may_fit { Venue::LaneUnderLocks } else { Venue::Thread };
-                    scripts.set_venue(invocation.id, next, mono_us());
-                    return None;
-                }
-                Ok(Verdict::Declined(_)) if venue == Venue::LaneUnderLocks => return None,
+                Ok(Verdict::Declined(reason)) if matches!(turn, Turn::Held { .. }) => return Err(reason),
                 Ok(Verdict::Declined(reason)) => {
-                    turn = self.next_turn(reason, invocation.declared.first()?, terms, began_us).await?;
+                    turn = self.next_turn(reason, &invocation.declared[0], terms, began_us).await.ok_or(reason)?;
                     continue;
                 }
                 Ok(Verdict::Script { reply, failure }) => match codec::decode(&reply, reply.len()).ok() {
-                    Some(result) => return Some(self.finish_script(result, failure, receipt, terms).await),
+                    Some(result) => return Ok(self.finish_script(result, failure, receipt, terms).await),
                     None => malformed(),
                 },
                 Ok(Verdict::Results(_)) => malformed(),
@@ -117,7 +120,7 @@ impl Runner {
                 },
             };
             self.keep_receipt(receipt, 1, cause.applied != Applied::No);
-            return Some(Err(cause));
+            return Ok(Err(cause));
         }
     }
 
@@ -131,9 +134,7 @@ impl Runner {
         let parts = invocation.keys.iter().chain(&invocation.arguments).chain([source]);
         let fits = self.backend.has(Capability::Bundles)
             && guarantees.promise().is_none()
-            && common_slot(&invocation.declared).is_some()
-            && parts.map(|part| part.len() + size_of::<Bytes>()).sum::<usize>() <= CALL_BYTES_MAX
-            && self.server.scripts.venue(&invocation.id, mono_us()) != Venue::Thread;
+            && parts.map(|part| part.len() + size_of::<Bytes>()).sum::<usize>() <= CALL_BYTES_MAX;
         let (node, key) = (self.backend.member().filter(|_| fits)?, invocation.declared.first()?);
         let mut read = Request { consistency: invocation.terms.consistency, ..Request::new(key.clone(), Op::Exists) };
         let mut terms = Terms::default();

@@ -54,7 +54,7 @@ pub(super) struct Invocation {
     /// The script, unless the client sent only its digest.
     source: Option<Bytes>,
     /// True if this call added the script to this node's cache, so it must also go to the shared cache (see `scripts`).
-    is_new: bool,
+    pub is_new: bool,
     /// True if the script may run at the owner of its keys, because it comes from a client and is not in a transaction.
     pub may_move: bool,
     /// The distinct declared keys, sorted.
@@ -217,28 +217,38 @@ impl Runner {
         // A restart or a network partition can hide a loaded script, so a serial transaction must not commit without it.
         let source = source.ok_or_else(|| self.interrupt(&Progress::default(), NO_SCRIPT.into()))?;
         invocation.is_read_only |= declares_no_writes(&source);
-        // A new script runs here, because this node must drop it from its cache if it does not compile.
-        if invocation.may_move
-            && !invocation.is_new
-            && matches!(isolation, Some(Isolation::Locks(_)))
-            && let Some(reply) = self.run_at_owner(&mut invocation, &source, &guarantees).await
-        {
-            return reply;
-        }
-        let (client, is_in_serial_unit) = (self.client.clone(), self.is_serial());
-        // A transaction holds its keys meanwhile, so its wait is limited.
-        let holds_keys = is_in_serial_unit || self.locks.is_some();
-        let limit = if holds_keys { Duration::from_micros(terms.timeout_us) } else { Duration::MAX };
-        let _permit = client.state.script_permits.take(limit).await?;
-        // The meter keeps the reply charged until this function returns.
-        let meter = Arc::new(server.scripts.meter());
-        let run = self.interpret(&mut invocation, source.clone(), &meter, isolation.as_ref(), &guarantees);
-        let reply = Box::pin(run).await;
-        let reply = if is_in_serial_unit { reply } else { self.commit(reply).await };
-        self.locks.take_if(|_| !holds_keys);
+        let may_move = invocation.may_move && matches!(isolation, Some(Isolation::Locks(_)));
+        let moved = if may_move { self.run_at_owner(&mut invocation, &source, &guarantees).await } else { None };
+        // An owner declines a script that does not compile, and the run here then drops it from this node's cache.
+        let reply = match moved {
+            Some(reply) => reply,
+            None => self.run_here(&mut invocation, &source, isolation, &guarantees).await,
+        };
         if invocation.is_new && server.scripts.cache().get(&id).is_some() {
             share_script(id, source, &self.backend, terms).await;
         }
+        reply
+    }
+
+    /// Runs a script on a thread of this node.
+    async fn run_here(
+        &mut self,
+        invocation: &mut Invocation,
+        source: &Bytes,
+        isolation: Option<Isolation>,
+        guarantees: &Guarantees,
+    ) -> Answer {
+        let (client, is_in_serial_unit) = (self.client.clone(), self.is_serial());
+        // A transaction holds its keys meanwhile, so its wait is limited.
+        let holds_keys = is_in_serial_unit || self.locks.is_some();
+        let limit = if holds_keys { Duration::from_micros(invocation.terms.timeout_us) } else { Duration::MAX };
+        let _permit = client.state.script_permits.take(limit).await?;
+        // The meter keeps the reply charged until this function returns.
+        let meter = Arc::new(self.server.scripts.meter());
+        let run = self.interpret(invocation, source.clone(), &meter, isolation.as_ref(), guarantees);
+        let reply = Box::pin(run).await;
+        let reply = if is_in_serial_unit { reply } else { self.commit(reply).await };
+        self.locks.take_if(|_| !holds_keys);
         reply
     }
 
