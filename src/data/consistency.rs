@@ -118,6 +118,12 @@ impl Level {
             Level::All => replicas,
         }
     }
+
+    /// Returns true if the level asks for more than half of the owners, wherever its client is.
+    #[inline]
+    pub(crate) fn is_majority_of(self, owners: u8) -> bool {
+        !matches!(self, Level::Any | Level::Count(1) | Level::LocalQuorum) && self.needed(owners) > owners / 2
+    }
 }
 
 impl FromStr for Level {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::confirm::bounds::Bounded;
 use super::confirm::confirmation::{Confirmation, Confirmed};
 use super::forwarding::attempt::Attempt;
+use super::forwarding::has_leases;
 use super::forwarding::inquiry::Inquiry;
 use super::forwarding::lease::Lease;
 use super::lower_level::LowerLevel;
@@ -21,7 +22,7 @@ use super::write::replicate::is_timestamped;
 use super::{AWAITED_US, OP_ID_AHEAD_MS, Origin, RequestContext, owners};
 use crate::data::clock::Hlc;
 use crate::data::consistency::{Ack, Level, Receipt};
-use crate::data::id::{Dot, NodeId, OpId, Partition};
+use crate::data::id::{Dot, Incarnation, NodeId, OpId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::notification::Notice;
 use crate::data::object::Object;
@@ -159,6 +160,8 @@ pub struct Probe {
     /// True if an increment first reads the other replicas: because the local value is not a valid number, or because
     /// the increment is part of a transaction or script.
     pub numeric_recheck: bool,
+    /// True if an addition confirms the local copy, or else reads the other owners (`confirm::doubts`).
+    pub doubts_copy: bool,
     /// The fallback nodes that have reported to a `DEL` that they hold no hint of its key.
     pub without_hints: NodeSet,
 }
@@ -258,6 +261,12 @@ impl InFlightRequest {
         consistency.write == Level::Quorum || usize::from(least()) * 2 > cx.view.owner_count()
     }
 
+    /// Returns true for a write that the first owner puts into one order with the key's other writes.
+    #[inline]
+    pub fn is_ordered_write(&self, cx: &RequestContext) -> bool {
+        !self.needs.is_read() && orders_writes(cx, self.request.consistency.write)
+    }
+
     /// Returns true if no attempt of this increment can have been added to another node's counter total, or forgotten
     /// by this node. Even a retry can then go into this node's total, without a separate row for deduplication.
     pub fn counts_alone(&self, cx: &RequestContext) -> bool {
@@ -291,6 +300,12 @@ impl InFlightRequest {
     pub fn client_may_have_moved_on(&self, cx: &RequestContext) -> bool {
         self.timestamping.retry_read_is_quorum || !self.is_waited_for(cx)
     }
+}
+
+/// Returns true if the first owner coordinates all writes at this level. Without leases, a forwarded addition could run twice.
+#[inline]
+pub(super) fn orders_writes(cx: &RequestContext, level: Level) -> bool {
+    level.is_majority_of(cx.view.owner_count() as u8) && has_leases(cx) && cx.replica.incarnation != Incarnation::SERIAL
 }
 
 /// Even a request with a short timeout waits this long for a responsive node before it asks a fallback node.

@@ -40,6 +40,14 @@ impl Coordinator {
         self.advance_unit_locks(cx)
     }
 
+    /// Notes an interruption if no batch has run for a while after the shard's timer at `due_us`. Call this before
+    /// [`Self::stood_still`], which finds a stall only while requests are in flight.
+    pub(crate) fn check_punctual(&mut self, now_us: u64, due_us: u64) {
+        if now_us >= due_us.max(self.batch_us).saturating_add(STALL_US) {
+            self.note_interruption(now_us);
+        }
+    }
+
     /// Detects a stall of this node and extends the request deadlines that the stall consumed. Returns true after a
     /// stall. Call this before the first input of a batch.
     ///
@@ -52,6 +60,7 @@ impl Coordinator {
         if now_us < since_us.saturating_add(STALL_US) {
             return false;
         }
+        self.note_interruption(now_us);
         let lost_us = now_us - since_us + HEARS_US;
         self.light_writes.note_stall(lost_us);
         self.park_queued_writes(u64::MAX);

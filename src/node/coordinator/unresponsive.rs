@@ -32,6 +32,7 @@ impl Coordinator {
 
     /// Continues the requests that await `node`, which has become unresponsive.
     pub(crate) fn stop_awaiting(&mut self, cx: &mut RequestContext, node: NodeId) -> Result<(), StoreError> {
+        self.note_interruption(cx.now.mono_us);
         self.search_ahead(cx, node);
         self.leave_out_of_rounds(cx, node)?;
         self.promote_light_writes(cx, u64::MAX);

@@ -215,6 +215,7 @@ impl Shard {
         // A host without admission control never asks for these.
         self.take_waiting_requests();
         self.begin_health(now);
+        self.coordinator.check_punctual(now.mono_us, self.background.repair.round_at_us);
         if self.coordinator.stood_still(now.mono_us, self.options.settle_us) {
             self.stats.add("stood_still_total", 1);
         }
@@ -253,6 +254,7 @@ impl Shard {
         if let Event::Peer(Received { from, message, .. }) = &event
             && self.coordinator.peers.receive(*from, message, now.mono_us)
         {
+            self.coordinator.note_interruption(now.mono_us);
             self.serial.repeat_questions();
         }
         match event {

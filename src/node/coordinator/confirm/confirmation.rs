@@ -167,7 +167,9 @@ impl InFlightRequest {
     /// Returns true if the request asks for a confirmation of its own.
     #[inline]
     fn wants_confirmation(&self) -> bool {
-        self.needs.seeks_confirmation() || self.takes_voucher() && self.request.fresh && !self.may_fall_back()
+        // Without a voucher, a write such as `HSETNX` reads rows. The owners may have to correct the expiry that it adopts.
+        let gains = self.needs.has_pre_read() && !self.needs.is_relocatable() || self.probe.doubts_copy;
+        self.needs.seeks_confirmation() || gains && self.takes_voucher() && self.request.fresh && !self.may_fall_back()
     }
 
     /// Returns true if the request may get a confirmation, or has used one that must be checked again.
@@ -459,7 +461,8 @@ impl Coordinator {
                 running.timestamping.start = Some(cx.replica.clock.tick(cx.now, running.timestamping.min));
             }
         }
-        let gains = needs.is_read() || needs.has_pre_read() || running.probe.numeric_recheck;
+        let gains =
+            needs.is_read() || needs.has_pre_read() || running.probe.numeric_recheck || running.probe.doubts_copy;
         running.confirmed = match confirmation {
             Confirmation::Given(confirmed) if !has_demand && confirmed.serves(cx, &running)? => Some(confirmed),
             Confirmation::Asked(asked) if gains && !has_demand && self.questions.is_open(asked) => {
@@ -476,6 +479,7 @@ impl Coordinator {
             self.await_key(cx, running, None);
             return Ok(None);
         }
+        self.note_confirmation(&running);
         cx.stats.add("confirmed_requests_total", u64::from(running.confirmed.is_some()));
         Ok(Some(running))
     }

@@ -74,14 +74,9 @@ impl Vouchers {
 }
 
 impl InFlightRequest {
-    /// Returns true for a write with a pre-read, outside any transaction, script or session. A write such as `HSETNX`
-    /// takes no voucher, because the other owners may have to correct the expiry that it adopts from another write in
-    /// flight.
+    /// Returns true for a write outside any transaction, script or session.
     pub(super) fn takes_voucher(&self) -> bool {
-        self.needs.has_pre_read()
-            && !self.needs.is_relocatable()
-            && self.unit.action.is_none()
-            && self.bounded.is_none()
+        !self.needs.is_read() && self.unit.action.is_none() && self.bounded.is_none()
     }
 
     /// Returns the context that goes along with this request, if this node could give it in answer to a question.

@@ -72,6 +72,9 @@ impl Coordinator {
         {
             return self.finish(cx, running, Err(error));
         }
+        // An addition that has begun to read other owners keeps to that in its further phases.
+        running.probe.doubts_copy =
+            running.probe.doubts_copy && running.is_ordered_write(cx) || self.doubts_copy(cx, &running)?;
         if running.may_be_confirmed() {
             let Some(passed) = self.pass_confirmation(cx, running, demand.is_some())? else { return Ok(()) };
             running = passed;
@@ -102,7 +105,7 @@ impl Coordinator {
             false if needs_rows || demand.is_some() => Purpose::PreRead,
             false if running.probe.for_anchor && (asks_beside || running.probe.numeric_recheck) => Purpose::Anchor,
             false if asks_beside || running.probe.numeric_recheck => Purpose::Recheck,
-            false if needs_order(cx, &running) => Purpose::Order,
+            false if needs_order(cx, &running) || running.probe.doubts_copy && request.fresh => Purpose::Order,
             false => Purpose::Write,
         };
         if purpose == Purpose::Order {

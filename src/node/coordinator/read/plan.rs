@@ -5,7 +5,7 @@
 pub(in crate::node::coordinator) enum Purpose {
     /// A write that needs no stored value.
     Write,
-    /// A write that must get a later timestamp than every write that a majority has acknowledged.
+    /// A write whose timestamp or reply must follow every write that a majority has acknowledged.
     Order,
     /// A write that has found an unsuitable local value, such as a string that is not a number, and checks it against
     /// the other replicas.

@@ -211,7 +211,10 @@ impl Coordinator {
             }
         }
         // The probe took so long that the client may have retried elsewhere and issued a later write.
-        if running.probe.for_anchor && request.fresh && !running.is_waited_for(cx) {
+        if (running.probe.for_anchor || running.probe.doubts_copy && running.confirmed.is_none())
+            && request.fresh
+            && !running.is_waited_for(cx)
+        {
             return Ok(WriteDecision::Restart(Restart::TreatAsRetry));
         }
         let found = Found { next: running.paging.next_cursor, ..Found::whole(&request.key, &with_expiry, wall_ms) };
