@@ -450,8 +450,9 @@ fn where_and_receipts_name_the_replicas() {
             }
             unknown.expect(1);
             assert!(round < 20, "never sent on to a silent owner: {message}");
+            // This write also ends the first owner's doubt about its copy, for which the next one would read n3 first.
             until("all are up again", WAIT_MAX, async || {
-                cluster.run("get n --read all --owners --timeout 5s").await.code == 0
+                cluster.run("incr n 0 --write all --owners --timeout 5s").await.code == 0
             })
             .await;
         }

@@ -12,6 +12,11 @@ use crate::common::{Cluster, WAIT_MAX, run_test};
 const LONGEST: Duration = Duration::from_secs(180);
 const INCREMENTS: [&str; 3] = ["INCR string", "HINCRBY hash field 1", "ZINCRBY sorted 1 member"];
 
+/// Makes a node count the increments itself. At the default level, it would forward them to their first owners.
+async fn count_at(cluster: &Cluster, node: u16) {
+    cluster.resp(node).await.run_all(&INCREMENTS.map(|line| format!("TW.WITH WRITE local-quorum -- {line}"))).await;
+}
+
 async fn in_sync(cluster: &Cluster) -> Client {
     cluster.until_all_see_each_other().await;
     cluster.client_in_sync(Duration::from_secs(10)).await
@@ -33,13 +38,13 @@ fn crashes_add_neither_counter_rows_nor_context_entries() {
     run_test(LONGEST, async {
         let (mut cluster, _) = finalized_cluster().await;
         for number in 1..=3 {
-            cluster.resp(number).await.run_all(&INCREMENTS).await;
+            count_at(&cluster, number).await;
         }
         for number in [1, 2, 3].repeat(3) {
             cluster.kill(number).await;
             cluster.restart(number).await;
             cluster.until_all_see_each_other().await;
-            cluster.resp(number).await.run_all(&INCREMENTS).await;
+            count_at(&cluster, number).await;
         }
         let client = in_sync(&cluster).await;
         assert_counts(&client, 12).await;
@@ -60,18 +65,18 @@ fn crashes_add_neither_counter_rows_nor_context_entries() {
 fn a_store_that_silently_lost_writes_gets_a_new_incarnation() {
     run_test(LONGEST, async {
         let (mut cluster, _) = finalized_cluster().await;
-        cluster.resp(1).await.run_all(&INCREMENTS).await;
+        count_at(&cluster, 1).await;
         let before = incarnation_of_n1(&in_sync(&cluster).await).await;
         let files = std::fs::read_dir(cluster.node(1).store.join("store")).unwrap().map(|file| file.unwrap().path());
         let log = files.filter(|path| path.extension().is_some_and(|extension| extension == "log")).max().unwrap();
         let length = log.metadata().unwrap().len();
-        cluster.resp(1).await.run_all(&INCREMENTS).await;
+        count_at(&cluster, 1).await;
         cluster.kill(1).await;
         // Cutting the write-ahead log rolls the store back, and leaves the directory's identity as it was.
         std::fs::OpenOptions::new().write(true).open(log).unwrap().set_len(length).unwrap();
         cluster.restart(1).await;
         cluster.until_all_see_each_other().await;
-        cluster.resp(1).await.run_all(&INCREMENTS).await;
+        count_at(&cluster, 1).await;
         let client = in_sync(&cluster).await;
         assert_ne!(incarnation_of_n1(&client).await, before);
         assert_counts(&client, 3).await;

@@ -20,6 +20,17 @@ pub async fn start_with(nodes: u16, settings: &str) -> Cluster {
     cluster
 }
 
+/// Returns a key that begins with `private`, and whose first owner is n1.
+pub async fn private_key(cluster: &Cluster) -> String {
+    let mut resp = cluster.resp(1).await;
+    for key in (0..200).map(|number| format!("private{number}")) {
+        if field(&flat(&mut resp, &format!("TW.WHERE {key}")).await, "node") == "n1" {
+            return key;
+        }
+    }
+    panic!("n1 is the first owner of no key");
+}
+
 /// Sends a command and returns the strings and numbers in its reply, without the nesting.
 async fn flat(resp: &mut Resp, line: &str) -> Vec<String> {
     resp.flat(line).await.iter().map(|item| item.trim_start_matches(':').to_owned()).collect()
@@ -39,14 +50,15 @@ fn json_lines(log: &str) -> Vec<Value> {
 fn the_slow_log_shows_the_receipt_and_where_the_time_went() {
     run_test(LONGEST, async {
         let cluster = start_with(3, "[log]\nformat = \"json\"\nslow_threshold = \"50ms\"").await;
+        let key = private_key(&cluster).await;
         cluster.run("faults delay n1 n3 80ms --for 60s").await.expect(0);
         let mut resp = cluster.resp(1).await;
         assert_eq!(resp.line("CLIENT SETNAME shop").await, "+OK");
-        assert_eq!(resp.line("TW.WITH WRITE all TIMEOUT 10000 -- SET private payload").await, "+OK");
+        assert_eq!(resp.line(&format!("TW.WITH WRITE all TIMEOUT 10000 -- SET {key} payload")).await, "+OK");
 
         let entry = flat(&mut resp, "SLOWLOG GET 1").await;
         let [_, _, took_us, arguments @ .., client, name] = &entry[..] else { panic!("{entry:?}") };
-        assert_eq!(arguments, ["SET", "private", "payload"]);
+        assert_eq!(arguments, ["SET", &key, "payload"]);
         assert!(took_us.parse::<u64>().unwrap() >= 80_000 && client.starts_with("127.0.0.1:") && name == "shop");
         let details = flat(&mut resp, "SLOWLOG DETAILS 1").await;
         assert_eq!((field(&details, "consistency"), field(&details, "result")), ("all", "OK"));

@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use crate::cluster::http_api::client::Http;
-use crate::cluster::observability::start_with;
+use crate::cluster::observability::{private_key, start_with};
 use crate::common::{Cluster, WAIT_MAX, run_test, until};
 
 const LONGEST: Duration = Duration::from_secs(120);
@@ -163,14 +163,15 @@ fn one_quorum_write_has_spans_from_all_three_nodes() {
         let collector = Collector::start().await;
         let cluster = start_with(3, &collector.settings("sample = 0\nheaders = [\"x-token=t0ken\"]")).await;
         let mut resp = cluster.resp(1).await;
-        let unsampled = format!("TW.WITH TRACEPARENT 00-{}-{CLIENT_SPAN}-00 -- SET private 0", trace_id(9));
+        let key = private_key(&cluster).await;
+        let unsampled = format!("TW.WITH TRACEPARENT 00-{}-{CLIENT_SPAN}-00 -- SET {key} 0", trace_id(9));
         assert_eq!(resp.line(&unsampled).await, "+OK");
         assert!(resp.line("TW.WITH TRACEPARENT 00-1 -- GET private").await.starts_with("-ERR TRACEPARENT needs"));
 
         // Untraced writes to the same key run alongside, and must stay out of the trace.
         let (mut other, began_ns) = (cluster.resp(1).await, now_ns());
-        other.send("SET private other\r\n".repeat(20).as_bytes()).await;
-        assert_eq!(resp.line(&traced(1, "WRITE quorum TIMEOUT 10000 -- SET private payload")).await, "+OK");
+        other.send(format!("SET {key} other\r\n").repeat(20).as_bytes()).await;
+        assert_eq!(resp.line(&traced(1, &format!("WRITE quorum TIMEOUT 10000 -- SET {key} payload"))).await, "+OK");
         let path = |node| format!("n1 SET > n1 coordinate > n1 replicate > {node} replica write");
         let spans = collector.trace_with(&trace_id(1), &[path("n2"), path("n3")]).await;
         assert_eq!(spans.len(), 6, "{spans:#?}");
@@ -183,10 +184,12 @@ fn one_quorum_write_has_spans_from_all_three_nodes() {
             assert!(is_in_time && span.end_ns < now_ns() + 1_000_000_000 && span.error.is_none(), "{span:?}");
         }
 
-        assert!(resp.line(&traced(2, "READ all -- MGET private")).await.starts_with('*'));
+        assert!(resp.line(&traced(2, &format!("READ all -- MGET {key}"))).await.starts_with('*'));
         let path = |node| format!("n1 MGET > n1 coordinate > n1 read > {node} replica read");
         collector.trace_with(&trace_id(2), &[path("n2"), path("n3")]).await;
-        assert!(cluster.resp(1).await.line(&traced(3, "-- SADD private member")).await.starts_with("-WRONGTYPE"));
+        assert!(
+            cluster.resp(1).await.line(&traced(3, &format!("-- SADD {key} member"))).await.starts_with("-WRONGTYPE")
+        );
         let spans = collector.trace_with(&trace_id(3), &["n1 SADD".into()]).await;
         assert!(spans.iter().any(|span| span.name == "SADD" && span.error.as_deref() == Some("WRONGTYPE")));
 
@@ -258,8 +261,9 @@ fn an_http_request_continues_the_trace_of_its_traceparent_header() {
     run_test(LONGEST, async {
         let collector = Collector::start().await;
         let cluster = start_with(3, &collector.settings("sample = 0")).await;
+        let key = private_key(&cluster).await;
         let http = Http::new(&cluster, 1).with("traceparent", &format!("00-{}-{CLIENT_SPAN}-01", trace_id(1)));
-        http.with("content-type", "application/octet-stream").send("PUT /v1/kv/private", "1").await.ok();
+        http.with("content-type", "application/octet-stream").send(&format!("PUT /v1/kv/{key}"), "1").await.ok();
         let path = |node| format!("n1 PUT /v1/kv/{{key}} > n1 coordinate > n1 replicate > {node} replica write");
         let spans = collector.trace_with(&trace_id(1), &[path("n2"), path("n3")]).await;
         assert!(spans.iter().any(|span| span.parent == CLIENT_SPAN) && !format!("{spans:?}").contains("private"));

@@ -130,6 +130,9 @@ impl Calls {
         tries.sent_before = mutation && !request.fresh;
         tries.may_lease = mutation && request.rerun() != Rerun::Irreversible;
         tries.payload_bytes = request.op.payload_bytes();
+        if mutation && request.consistency.write.is_majority_of(self.map().layout.replicas) {
+            tries.prefer_first_owner();
+        }
         loop {
             let key = request.key.clone();
             let asked = &mut *request;

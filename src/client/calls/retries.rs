@@ -95,6 +95,11 @@ impl<'a> Attempts<'a> {
         }
     }
 
+    /// Makes the call try the owners in their order. Any other owner would forward it to the first.
+    pub(super) fn prefer_first_owner(&mut self) {
+        self.spread = 0;
+    }
+
     fn left(&self) -> Duration {
         self.timeout.saturating_sub(entropy::instant() - self.began)
     }

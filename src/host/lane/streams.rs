@@ -1,11 +1,12 @@
 //! Chooses the stream of each message, so that evidence of life waits behind no data, and a small message behind no large one.
 
 use super::outbound::{encoded_size, reply_payload_bytes};
-use crate::data::id::{NodeId, Partition};
+use crate::data::id::NodeId;
 use crate::host::admission::LARGE_BYTES;
 use crate::net::link::Route;
 use crate::node::effects::Outgoing;
 use crate::node::io::Traffic;
+use crate::wire::bundle;
 use crate::wire::carriers::probe;
 use crate::wire::forwarding::{Forwarding, ForwardingBody};
 use crate::wire::frame::Class;
@@ -16,17 +17,20 @@ use crate::wire::shard_message::Message;
 /// The stream of large replies. Its queue limits how many large reads a lane admits.
 pub(super) const LARGE_CLASS: Class = Class::Transfer;
 
+/// Later writes may overtake a write above this size. No bundle has one, so the removal in a move never overtakes its copy.
+const LARGE_WRITE_BYTES: usize = bundle::BYTES_MAX;
+
 /// The streams of one batch's messages.
 pub(super) struct Streams {
-    /// The peers and partitions to which the batch sends a large write.
-    large_writes: Vec<(NodeId, Partition)>,
+    /// The peers to which the batch sends a large write.
+    large_writes: Vec<NodeId>,
 }
 
 impl Streams {
     pub fn of(sends: &[Outgoing]) -> Self {
         let writes = sends.iter().filter(|send| send.traffic == Traffic::Foreground && is_write(&send.message));
-        let large = writes.filter(|send| encoded_size(&send.message) >= LARGE_BYTES);
-        Self { large_writes: large.map(|send| (send.to, send.message.partition())).collect() }
+        let large = writes.filter(|send| encoded_size(&send.message) > LARGE_WRITE_BYTES);
+        Self { large_writes: large.map(|send| send.to).collect() }
     }
 
     /// Returns the stream of a message whose estimated size is `bytes`.
@@ -35,10 +39,8 @@ impl Streams {
         match traffic {
             _ if is_large && reply_payload_bytes(message).is_some() => Route::Class(LARGE_CLASS),
             Traffic::Foreground if shows_life(message) => Route::Probes,
-            // A write's marker and its stored reply must arrive ahead of it, so they share its stream.
-            Traffic::Foreground if is_write(message) && self.large_writes.contains(&(*to, message.partition())) => {
-                Route::LargeWrites
-            }
+            // A write's marker and its stored reply must arrive ahead of it, so the batch's writes share one stream.
+            Traffic::Foreground if is_write(message) && self.large_writes.contains(to) => Route::LargeWrites,
             // A serial leader's proposals and decisions are useful only in their order.
             Traffic::Foreground if is_large && message.is_forward() && message.serial().is_none() => Route::LargeWrites,
             Traffic::Foreground => Route::Class(Class::Foreground),
@@ -49,7 +51,8 @@ impl Streams {
 }
 
 fn is_write(message: &Message) -> bool {
-    matches!(message.body(), Some(Body::Replicate { .. }))
+    matches!(message.body(), Some(Body::Replicate { .. } | Body::Repair { .. }))
+        || matches!(message.level(), Some(LevelBody::Writes(_)))
 }
 
 /// Returns true for the messages whose delay would make a healthy node seem to have failed.
@@ -66,11 +69,13 @@ fn shows_life(message: &Message) -> bool {
 mod tests {
     use super::*;
     use crate::data::clock::Hlc;
+    use crate::data::id::Partition;
     use crate::data::mutation::Delta;
     use crate::data::op::{Key, Op, Request};
     use crate::wire::forwarding::Leg;
     use crate::wire::levels::LevelMessage;
     use crate::wire::message::{PeerMessage, Role};
+    use crate::wire::write_batch::WriteBatch;
 
     const SMALL: Route = Route::Class(Class::Foreground);
 
@@ -91,13 +96,17 @@ mod tests {
     }
 
     #[test]
-    fn a_large_write_takes_only_the_single_writes_of_its_partition_along() {
+    fn a_large_write_takes_only_the_writes_of_its_batch_along() {
         let forward = |bytes| {
             let request = Request::new(Key::new("k"), Op::SetAdd { members: vec![vec![0; bytes].into()] });
             data(0, Body::Forward { ticket: 7, request })
         };
-        let batch = [write(0, 1), write(1, 1), write(0, LARGE_BYTES), forward(1), forward(LARGE_BYTES)];
-        assert_eq!(routes(batch), [Route::LargeWrites, SMALL, Route::LargeWrites, SMALL, Route::LargeWrites]);
+        let shared = LevelMessage { partition: Partition(1), body: LevelBody::Writes(WriteBatch::new(1)) }.into();
+        let batch = [write(0, 1), write(0, 2 * LARGE_WRITE_BYTES), shared, forward(1), forward(LARGE_BYTES)];
+        assert_eq!(
+            routes(batch),
+            [Route::LargeWrites, Route::LargeWrites, Route::LargeWrites, SMALL, Route::LargeWrites]
+        );
         assert_eq!(routes([write(0, 1)]), [SMALL]);
     }
 

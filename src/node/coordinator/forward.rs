@@ -13,6 +13,7 @@ use crate::data::consistency::{Consistency, Level};
 use crate::data::id::{NodeId, Partition, mix64};
 use crate::data::op::{Outcome, Request, RequestError, Response};
 use crate::data::path::Component;
+use crate::data::rerun::Rerun;
 use crate::data::terms::Proof;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replies::{id_reused, reply_lost};
@@ -25,6 +26,16 @@ use crate::wire::message::{Body, Ticket};
 /// A request that relies on the first owner skips an owner that is up only after the owner has been unresponsive for
 /// this long. Other requests skip it sooner, but two owners could grant the same lock or hand out the same member.
 pub(super) const UNRESPONSIVE_US: u64 = 500_000;
+
+/// How much a request depends on its key's first owner.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Affinity {
+    None,
+    /// The request is a majority write. A second coordinator would only make its reply inexact, so it waits for no takeover.
+    Preferred,
+    /// A second coordinator could grant the same lock, or hand out the same entry.
+    Required,
+}
 
 impl Coordinator {
     /// Returns the node to which a client's request goes after those in `tried`, or `None` if this node coordinates it.
@@ -49,15 +60,13 @@ impl Coordinator {
             None
         } else if place.is_none() && reads_one_replica(running) {
             self.usual_owner(cx, running, tried).or_else(|| self.any_owner(cx, running, tried))
-        } else if running.unit.action.is_some()
-            || running.prefers_first_owner(cx)
-            || place.is_some() && adds_to_key_with_ttl(cx, running)?
-        {
-            self.first_owner(cx, running, tried)
-        } else if place.is_none() {
-            self.any_owner(cx, running, tried)
         } else {
-            None
+            match running.affinity(cx)? {
+                Affinity::None if place.is_some() => None,
+                Affinity::Preferred if place.is_some() && self.expects_lower_level(cx, running) => None,
+                Affinity::None => self.any_owner(cx, running, tried),
+                affinity => self.first_owner(cx, running, affinity, tried),
+            }
         };
         let node = node.filter(|node| *node != me);
         Ok(node.or_else(|| self.other_coordinator(cx, running, tried)))
@@ -181,10 +190,36 @@ impl Coordinator {
     }
 
     /// Returns the first untried owner that is reachable, for a request that needs one coordinator per key.
-    fn first_owner(&self, cx: &RequestContext, running: &InFlightRequest, tried: &NodeSet) -> Option<NodeId> {
-        let me = cx.options.me;
-        let responds = |node| !self.is_replaced(cx, node);
-        running.owners_in_order(cx).into_iter().find(|node| *node == me || !tried.contains(*node) && responds(*node))
+    fn first_owner(
+        &self,
+        cx: &mut RequestContext,
+        running: &InFlightRequest,
+        affinity: Affinity,
+        tried: &NodeSet,
+    ) -> Option<NodeId> {
+        let mut owners = running.owners_in_order(cx);
+        owners.retain(|node| *node == cx.options.me || cx.view.is_up(*node) && !tried.contains(*node));
+        let place = owners.iter().position(|node| !self.skips(cx, running, affinity, *node))?;
+        cx.stats.add("silent_passed_over_total", u64::from(place > 0 && affinity == Affinity::Preferred));
+        Some(owners[place])
+    }
+
+    /// Returns true if the request goes on to the owner after `node`.
+    pub(super) fn skips(
+        &self,
+        cx: &RequestContext,
+        running: &InFlightRequest,
+        affinity: Affinity,
+        node: NodeId,
+    ) -> bool {
+        if node == cx.options.me {
+            return false;
+        } else if affinity == Affinity::Required {
+            return self.is_replaced(cx, node);
+        }
+        // After one unanswered attempt, this node may be the one that is cut off. It must not wait for each owner in turn.
+        let is_doubtful = running.unanswered_forward.is_some() && self.peers.is_late(node);
+        self.known_hop(cx, node).is_none_or(|hop| hop == node && is_doubtful)
     }
 
     /// Returns the untried, responsive owner whose replica this node's clients use at `READ one`: one in this zone if
@@ -216,11 +251,8 @@ impl Coordinator {
                 return Some(near);
             }
         }
-        // An addition may concern a key with a TTL, and a write below quorum must meet its client's earlier ones.
-        let is_addition = needs.is_relocatable() && !needs.replaces();
-        if up.clone().next().is_some_and(|first| self.peers.is_slow(first, up.clone()))
-            && (needs.is_read() || !is_addition && running.writes_to_majority(cx))
-        {
+        // A write must meet its client's earlier ones.
+        if needs.is_read() && up.clone().next().is_some_and(|first| self.peers.is_slow(first, up.clone())) {
             return up.clone().find(|node| self.hears(cx, *node) && !self.peers.is_slow(*node, up.clone()));
         }
         let first = up.next()?;
@@ -309,6 +341,23 @@ impl Coordinator {
 }
 
 impl InFlightRequest {
+    pub(super) fn affinity(&self, cx: &mut RequestContext) -> Result<Affinity, StoreError> {
+        let knows_ttl = cx.view.is_owner(self.partition, cx.options.me) && !cx.replica.is_replaying(self.partition);
+        Ok(
+            if self.unit.action.is_some()
+                || self.prefers_first_owner(cx)
+                || knows_ttl && adds_to_key_with_ttl(cx, self)?
+            {
+                Affinity::Required
+            } else if self.is_ordered_write(cx) && self.operation().rerun() != Rerun::Irreversible {
+                // Another owner could not repeat an unanswered `PFADD`, so the failure of the first would fail it.
+                Affinity::Preferred
+            } else {
+                Affinity::None
+            },
+        )
+    }
+
     /// Returns true if the request goes to the key's first reachable owner, even from another owner.
     pub(super) fn prefers_first_owner(&self, cx: &RequestContext) -> bool {
         self.needs.prefers_first_owner(self.request.alike)
@@ -372,7 +421,7 @@ pub(super) fn reads_one_replica(running: &InFlightRequest) -> bool {
 /// one whose reply shows an empty key (`docs/design/ttl.md`). These additions therefore go to the first reachable
 /// owner, which already coordinates every TTL change. `LocalQuorum` is exempt: it must not wait for another zone.
 /// So is an increment of a live number that has its TTL from `SET`, because every owner of that number knows the TTL.
-pub(super) fn adds_to_key_with_ttl(cx: &mut RequestContext, running: &InFlightRequest) -> Result<bool, StoreError> {
+fn adds_to_key_with_ttl(cx: &mut RequestContext, running: &InFlightRequest) -> Result<bool, StoreError> {
     let Request { key, consistency, .. } = &running.request;
     Ok(running.needs.is_relocatable()
         && !running.needs.replaces()

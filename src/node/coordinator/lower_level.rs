@@ -132,6 +132,13 @@ impl Coordinator {
         }
     }
 
+    /// Returns true if too few nodes respond for the level of a write that may settle for less. Only this node can let it settle.
+    pub(super) fn expects_lower_level(&self, cx: &RequestContext, running: &InFlightRequest) -> bool {
+        let needed = usize::from(running.request.consistency.write.needed(cx.view.layout.replicas));
+        matches!(running.lower_level, LowerLevel::Offered { patience: Patience::UntilSilent, .. })
+            && cx.view.owners(running.partition).filter(|node| self.hears(cx, *node)).count() < needed
+    }
+
     /// Returns the time at which a request that waits for other nodes settles for its fallback level, if it ever does.
     #[inline]
     pub(super) fn lower_level_due_us(&self, running: &InFlightRequest) -> Option<u64> {

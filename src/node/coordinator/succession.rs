@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::confirm::confirmation::Confirmation;
-use super::forward::{UNRESPONSIVE_US, adds_to_key_with_ttl};
+use super::forward::{Affinity, UNRESPONSIVE_US};
 use super::forwarding::lease::stated_place;
 use super::node_set::NodeSet;
 use super::request::{InFlightRequest, Stage};
@@ -92,7 +92,7 @@ fn seeks_first_owner(cx: &mut RequestContext, running: &InFlightRequest) -> Resu
         _ if !cx.view.is_owner(running.partition, cx.options.me) => false,
         Some(bundle) => matches!(bundle.turn, Turn::Free { .. }),
         None if running.unit.action.is_some() => running.lock_id().is_none(),
-        None => running.needs.prefers_first_owner(running.request.alike) || adds_to_key_with_ttl(cx, running)?,
+        None => !running.needs.is_read() && running.affinity(cx)? != Affinity::None,
     })
 }
 
@@ -108,6 +108,12 @@ impl Coordinator {
     /// Returns the number of successors that wait for commands of this shard.
     pub(crate) fn waiting_successors(&self) -> usize {
         self.successions.awaiting.len()
+    }
+
+    /// Returns true if this node comes first among the partition's coordinators, and no succession could make a write wait.
+    #[inline]
+    pub(super) fn leads(&self, cx: &RequestContext, partition: Partition) -> bool {
+        cx.now.mono_us >= self.successions.ends_us && cx.view.coordinators(partition).next() == Some(cx.options.me)
     }
 
     /// Starts a succession with each owner whose order relative to this node differs from that in `before`.
@@ -167,6 +173,7 @@ impl Coordinator {
         if self.successions.due_us().is_none_or(|due_us| now_us < due_us) {
             return;
         }
+        self.promote_light_writes(cx, u64::MAX);
         let mut in_use: BTreeMap<Partition, BTreeSet<u64>> = BTreeMap::new();
         for running in self.whole_requests().filter(|running| !matches!(running.stage, Stage::Forwarded { .. })) {
             let may_write = !running.needs.is_read() || running.unit.action.is_some();
@@ -224,9 +231,13 @@ impl Coordinator {
             return Ok(Some(running));
         }
         let (partition, mut order) = (running.partition, running.owners_in_order(cx));
-        order.retain(|node| *node == me || !self.is_replaced(cx, *node));
+        let affinity = running.affinity(cx)?;
+        order.retain(|node| !self.skips(cx, &running, affinity, *node));
+        // A sender that knows the order has a reason for skipping the successor, and a plain write must not wait for that to end.
+        let may_return = affinity == Affinity::Required || !running.is_forwarded();
         let has_successor = order.iter().take_while(|node| **node != me).any(|node| {
-            orders_differ || all.successors.get(&(partition, *node)).is_some_and(|it| now_us < it.until_us)
+            orders_differ
+                || may_return && all.successors.get(&(partition, *node)).is_some_and(|it| now_us < it.until_us)
         });
         let near = order.iter().filter(|node| !running.is_remote_owner(cx, **node));
         let is_in_use = near.filter_map(|node| all.predecessors.get(&(partition, *node))).any(|predecessor| {

@@ -43,7 +43,7 @@ impl Coordinator {
     /// Notes an interruption if no batch has run for a while after the shard's timer at `due_us`. Call this before
     /// [`Self::stood_still`], which finds a stall only while requests are in flight.
     pub(crate) fn check_punctual(&mut self, now_us: u64, due_us: u64) {
-        if now_us >= due_us.max(self.batch_us).saturating_add(STALL_US) {
+        if self.batch_us > 0 && now_us >= due_us.max(self.batch_us).saturating_add(STALL_US) {
             self.note_interruption(now_us);
         }
     }

@@ -177,7 +177,7 @@ fn a_bundle_is_declined_if_a_key_stays_held_or_the_owner_has_missed_a_write() {
     assert_eq!(cluster.run_bundle(1, vec![(NEAR, put("v")), ("k", put("v"))]), Verdict::Declined(Decline::Queued));
     assert_eq!(cluster.run(2, NEAR, Op::Get), Reply::Value(None));
     (cluster.repairs, cluster.cut) = (false, [(1, 0)].into());
-    cluster.run(1, NEAR, put("missed"));
+    cluster.write_at(1, NEAR, put("missed"));
     cluster.cut.clear();
     assert_eq!(cluster.run_bundle(0, vec![(NEAR, Op::Get)]), NOT_NOW);
 }
@@ -504,7 +504,7 @@ fn a_transaction_does_not_inherit_a_deleted_ttl_through_a_write_in_flight() {
         (InjectedBug::None, remove(), 2),
         (InjectedBug::DoubtfulAnchorsTrusted, remove(), 1),
     ] {
-        let mut cluster = Cluster::distant_with_bug(bug);
+        let mut cluster = Cluster::distant_with_bug(bug).with_rivals(&[2]);
         let at_ms = Some(cluster.now.wall_ms + 5_000);
         cluster.run(0, "k", add("deleted"));
         cluster.wait(1);

@@ -202,8 +202,8 @@ fn a_retry_pops_nothing_more_at_an_owner_that_has_the_removal_without_its_id() {
 }
 
 #[test]
-fn sets_through_all_owners_take_two_round_trips_whichever_owner_answers_first() {
-    let (mut cluster, mut tickets) = (Cluster::distant(), Vec::new());
+fn sets_at_three_coordinators_take_two_round_trips_whichever_owner_answers_first() {
+    let (mut cluster, mut tickets) = (Cluster::distant().with_rivals(&[1, 2]), Vec::new());
     for number in 0..600 {
         if number % 10 == 0 {
             cluster.stalled = Some((number / 10 % 3, cluster.now.mono_us + 4_000));

@@ -169,7 +169,7 @@ fn a_write_that_overlaps_a_flush_runs_wholly_before_or_after_it() {
 #[test]
 fn a_pause_waits_for_light_reads_and_writes() {
     for (op, is_cut) in [Op::Get, put("v")].into_iter().flat_map(|op| [(op.clone(), false), (op, true)]) {
-        let mut cluster = Cluster::new();
+        let mut cluster = Cluster::new().with_rivals(&[2]);
         let all = Consistency { read: Level::All, write: Level::All, ..Consistency::default() };
         let request = cluster.request("k", op, all);
         cluster.cut.extend(is_cut.then_some((2, 1)));
@@ -319,11 +319,11 @@ fn a_key_that_cannot_be_removed_does_not_end_a_flush() {
 fn a_flush_removes_a_write_that_an_expiry_has_relocated() {
     for write in [add("m"), increment()] {
         let mut cluster = Cluster { repairs: false, ..Cluster::new() };
-        cluster.run(2, "k", write.clone());
+        cluster.write_at(2, "k", write.clone());
         cluster.isolate(Some(2));
         expire(&mut cluster, 0, 100);
         cluster.isolate(None);
-        assert!(cluster.run_with(2, "k", write, Terms::default()).0.receipt.stamped_again);
+        assert!(cluster.write_at(2, "k", write).stamped_again);
         flush_async(&mut cluster);
         cluster.repairs = true;
         cluster.wait(10);
@@ -344,10 +344,10 @@ fn a_flush_removes_the_writes_before_its_cutoff_whatever_the_clocks_show() {
         (Op::FlagSet { on: true }, Op::FlagSet { on: true }, Op::FlagGet, Reply::Bool(true)),
     ] {
         let mut cluster = Cluster { ahead_ms: Some((1, 300)), ..Cluster::new() };
-        cluster.run(1, "gone", old.clone());
-        cluster.run(1, "k", old);
+        cluster.write_at(1, "gone", old.clone());
+        cluster.write_at(1, "k", old);
         let cutoff = cutoff(&mut cluster);
-        cluster.run(2, "k", new);
+        cluster.write_at(2, "k", new);
         ["gone", "k"].into_iter().for_each(|key| flush(&mut cluster, key, &cutoff));
         assert_eq!([cluster.run(1, "gone", Op::Exists), cluster.run(1, "k", read)], [Reply::Bool(false), expected]);
     }

@@ -231,6 +231,7 @@ fn a_forwarded_write_keeps_to_its_clients_lease_during_an_upgrade() {
 fn a_retry_does_not_await_an_owner_that_cannot_answer_in_time() {
     let mut cluster = Cluster { delay_us: 100_000, ..Cluster::of(&["a", "a", "b"], 1) };
     let near = (0..3).find(|node| cluster.view.zone_name(cluster.nodes[*node].0) == "a").unwrap();
+    cluster = cluster.with_rivals(&[near]);
     cluster.run(near, "k", put("v"));
     pass(&mut cluster, 500);
     let retry = Request { fresh: false, ..cluster.request("k", put("w"), Consistency::default()) };

@@ -10,6 +10,7 @@ mod copies;
 mod counts;
 mod cuts;
 mod envelope;
+mod exact;
 mod failed_pops;
 mod feed;
 mod fences;
@@ -68,7 +69,7 @@ use super::replica::Overlay;
 use super::replica::ordered::score_index;
 use super::shard::{Shard, refuse};
 use crate::data::clock::Now;
-use crate::data::consistency::Consistency;
+use crate::data::consistency::{Consistency, Receipt};
 use crate::data::id::{Incarnation, NodeId, OpId};
 use crate::data::op::{Condition, Key, Op, Reply, Request, Response, ScanPage, SetExpiry};
 use crate::data::path::key_prefix;
@@ -228,6 +229,11 @@ const ROUND_TRIP_US: u64 = 60_000;
 
 fn put(value: &str) -> Op {
     Op::Set { value: value.to_string().into(), expiry: SetExpiry::Never, condition: Condition::Always, old: false }
+}
+
+/// Within one zone, these levels need the replies that the default ones need, but every owner coordinates a plain write itself.
+fn own_quorum() -> Consistency {
+    Consistency { write: crate::data::consistency::Level::LocalQuorum, ..Consistency::default() }
 }
 
 fn text(value: &str) -> Reply {
@@ -532,6 +538,13 @@ impl Cluster {
 
     fn run(&mut self, node: usize, key: &str, op: Op) -> Reply {
         self.run_with(node, key, op, Terms::default()).0.result.unwrap()
+    }
+
+    /// Makes an owner of a cluster with one zone coordinate a plain write from its own copy, and replicate it to a majority.
+    fn write_at(&mut self, node: usize, key: &str, op: Op) -> Receipt {
+        let request = self.request(key, op, own_quorum());
+        let (Response { result, receipt }, _) = self.call(node, request, Terms::default());
+        result.map(|_| receipt).unwrap()
     }
 
     /// Returns the sum of a counter over all nodes.

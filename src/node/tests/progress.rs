@@ -34,7 +34,7 @@ fn an_owner_in_a_full_sync_asks_a_fallback_node_to_stand_in_for_it() {
     let mut cluster = Cluster::of(&["z"; 4], 1);
     (cluster.repairs, cluster.remember, cluster.cut) = (false, true, [(1, 0), (1, 3)].into());
     let first = cluster.request("k", Op::SetAdd { members: vec!["m".into()] }, Consistency::default());
-    cluster.call(1, first.clone(), Terms::default()).0.result.unwrap();
+    cluster.call(1, Request { consistency: super::own_quorum(), ..first.clone() }, Terms::default()).0.result.unwrap();
     cluster.cut.clear();
     cluster.begin_full_sync();
 
@@ -50,7 +50,7 @@ fn a_write_that_times_out_names_the_full_sync_of_its_coordinator() {
     let mut cluster = Cluster::new();
     (cluster.repairs, cluster.remember, cluster.cut) = (false, true, [(1, 0)].into());
     let first = cluster.request("k", put("v"), Consistency::default());
-    cluster.call(1, first.clone(), Terms::default()).0.result.unwrap();
+    cluster.call(1, Request { consistency: super::own_quorum(), ..first.clone() }, Terms::default()).0.result.unwrap();
     cluster.cut.clear();
     cluster.begin_full_sync();
 
@@ -65,7 +65,7 @@ fn an_owner_in_a_full_sync_keeps_an_overwritten_entry_until_its_successor_arrive
     let mut cluster = Cluster::new();
     cluster.run(0, "k", set("old", false));
     (cluster.repairs, cluster.cut) = (false, [(1, 0)].into());
-    cluster.run(1, "k", set("new", false));
+    cluster.write_at(1, "k", set("new", false));
     cluster.cut.clear();
     cluster.begin_full_sync();
 

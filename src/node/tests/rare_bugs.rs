@@ -37,7 +37,7 @@ fn a_set_resets_the_increments_that_its_coordinator_has_missed() {
     for (planted, value) in [(InjectedBug::None, "5"), (InjectedBug::CountsNotTold, "6")] {
         let mut cluster = Cluster::new().with_bug_everywhere(planted);
         (cluster.repairs, cluster.cut) = (false, [(1, 0)].into());
-        cluster.run(1, "k", Op::Increment { by: Decimal::from_integer(1), integer: true });
+        cluster.write_at(1, "k", Op::Increment { by: Decimal::from_integer(1), integer: true });
         cluster.cut.clear();
         cluster.run(0, "k", put("5"));
         assert_eq!(cluster.run(1, "k", Op::Get), text(value));

@@ -47,7 +47,7 @@ fn the_reads_of_a_batch_send_one_message_to_each_peer_that_their_level_needs() {
 #[test]
 fn a_read_uses_no_answer_from_before_its_arrival() {
     for (planted, expected) in [(InjectedBug::None, "new"), (InjectedBug::SentRoundsJoined, "old")] {
-        let mut cluster = Cluster::distant_with_bug(planted);
+        let mut cluster = Cluster::distant_with_bug(planted).with_rivals(&[1]);
         cluster.run(0, "k", put("old"));
         cluster.repairs = false;
         let first = cluster.request("k", Op::Get, Consistency::default());
@@ -185,7 +185,7 @@ fn pre_reads_skip_rounds_after_one_has_got_no_answer() {
     cluster.cut.clear();
     // The next probes show that the peers are responsive.
     (0..5).for_each(|_| cluster.tick(10));
-    cluster.run(1, "k", put("v"));
+    cluster.write_at(1, "k", put("v"));
     for confirmed in [0, 1] {
         cluster.run(0, "second", remove());
         assert_eq!(cluster.count("confirmed_requests_total"), confirmed);

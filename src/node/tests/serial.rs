@@ -93,7 +93,7 @@ fn a_plain_write_that_missed_the_leader_is_seen() {
     let mut cluster = Cluster::new();
     cluster.serially(0, put("0")).unwrap();
     cluster.cut.insert((1, 0));
-    cluster.run(1, "k", put("5"));
+    cluster.write_at(1, "k", put("5"));
     assert_eq!(cluster.serially(0, increment()), Ok(Reply::Integer(6)));
     assert_eq!(cluster.count("serial_redrafts_total"), 1);
 }

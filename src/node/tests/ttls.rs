@@ -79,7 +79,7 @@ fn a_value_does_not_survive_its_own_ttl_if_that_passes_during_its_pre_read() {
 fn a_retried_increment_counts_once_beside_a_surviving_tally() {
     let increment = |by: &[u8]| Op::Increment { by: Decimal::parse(by).unwrap(), integer: true };
     let mut cluster = Cluster::new();
-    cluster.run(1, "k", increment(b"100"));
+    cluster.write_at(1, "k", increment(b"100"));
     cluster.isolate(Some(0));
     cluster.expire_after(1, 500);
     cluster.wait(1);
@@ -178,7 +178,7 @@ fn an_increment_keeps_the_ttl_of_a_number_that_its_coordinator_has_missed() {
     let mut cluster = Cluster { repairs: false, isolated: Some(1), ..Cluster::new() };
     cluster.run(1, "k", number_until(cluster.now.wall_ms + 2_000));
     cluster.isolated = Some(0);
-    assert!(cluster.at_level(2, increment(), Consistency::default()).receipt.stamped_again);
+    assert!(cluster.at_level(2, increment(), super::own_quorum()).receipt.stamped_again);
     cluster.run(0, "k", Op::Delete);
     cluster.repairs = true;
     cluster.heal();
@@ -228,7 +228,7 @@ fn a_relocated_addition_expires_with_the_survivors() {
         cluster.expire_after(1, 30_000);
         cluster.repairs = false;
         cluster.isolate(None);
-        assert!(cluster.at_level(0, last, Consistency::default()).receipt.stamped_again);
+        assert!(cluster.at_level(0, last, super::own_quorum()).receipt.stamped_again);
         cluster.repairs = true;
         cluster.wait(30);
         cluster.each_owner_answers(&Op::Exists, &Reply::Bool(false));
@@ -245,7 +245,7 @@ fn an_addition_starts_a_window_if_a_missed_ttl_has_passed_by_its_coordinators_cl
         cluster.expire_after(0, 100);
         cluster.cut.clear();
         cluster.ahead_ms = Some((2, 200));
-        assert_eq!(cluster.run(2, "k", add.clone()), Reply::Integer(1), "{add:?}");
+        assert_eq!(cluster.at_level(2, add.clone(), super::own_quorum()).result, Ok(Reply::Integer(1)), "{add:?}");
         cluster.expire_after(2, 500);
         cluster.repairs = true;
         cluster.heal();
@@ -419,7 +419,7 @@ fn an_addition_outlives_a_deleted_ttl_only_if_an_owner_reports_it_as_misplaced()
         cluster.expire_after(0, 5_000);
         cluster.run(0, "k", Op::Delete);
         cluster.isolated = None;
-        cluster.run(2, "k", Op::SetAdd { members: names("new", 1) });
+        cluster.write_at(2, "k", Op::SetAdd { members: names("new", 1) });
         cluster.repairs = true;
         cluster.heal();
         cluster.each_owner_answers(&Op::SetLength, &Reply::Integer(members));

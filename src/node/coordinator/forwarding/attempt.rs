@@ -10,7 +10,7 @@ use crate::data::id::NodeId;
 use crate::data::op::{RequestError, Response};
 use crate::node::coordinator::admit::is_at_limit;
 use crate::node::coordinator::errors::is_from_busy_owner;
-use crate::node::coordinator::forward::{UNRESPONSIVE_US, reads_one_replica};
+use crate::node::coordinator::forward::{Affinity, UNRESPONSIVE_US, reads_one_replica};
 use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::node::coordinator::succession::{POLL_MS, passed_on};
@@ -25,8 +25,11 @@ use crate::wire::message::Ticket;
 const RESENDS_MAX: u8 = 8;
 /// How long a sender still awaits a reply that the owner has reported as lost. The report may have overtaken the reply.
 const OVERTAKEN_US: u64 = 5_000;
-/// What each whole MiB of a request adds to its first lease. Probes and renewals queue behind the payload, and a second
-/// attempt would compete with it for the link.
+/// A request may need the time for this many transfers at this rate: one to its owner, and two to the other owners. An earlier
+/// second attempt would only compete with it for the links.
+const TRANSFERS: u64 = 3;
+const SLOWEST_BYTES_PER_US: u64 = 1;
+/// What each whole MiB of a request adds to its first lease. On a link to version 0.3.0, renewals queue behind the payload.
 const MEBIBYTE_US: u64 = 100_000;
 
 /// The rule by which a request leaves its owner.
@@ -39,6 +42,8 @@ enum Rule {
     Hedged,
     /// Any owner may coordinate the write, so it leaves an unresponsive one.
     Free,
+    /// The first owner orders the write, but it is correct at any owner. It leaves an unresponsive one that no relay reaches.
+    Ordered,
     /// The request needs its first owner, and leaves it only at a takeover.
     Bound,
 }
@@ -95,6 +100,10 @@ impl Attempt {
         self.rule == Rule::Bound
     }
 
+    pub fn uses_relays(&self) -> bool {
+        matches!(self.rule, Rule::Ordered | Rule::Bound)
+    }
+
     pub fn is_hedged(&self) -> bool {
         self.rule == Rule::Hedged
     }
@@ -118,18 +127,14 @@ impl Attempt {
     }
 }
 
-fn rule_of(cx: &RequestContext, running: &InFlightRequest, to: NodeId) -> Rule {
-    let (needs, partition) = (running.needs, running.partition);
-    // Outside a replay, an owner forwards a write only because it needs the first owner.
-    let needs_first_owner = running.prefers_first_owner(cx)
-        || !needs.is_read() && cx.view.is_owner(partition, cx.options.me) && !cx.replica.is_replaying(partition);
-    if running.unit.action.is_some() || needs_first_owner && cx.view.is_owner(partition, to) {
-        Rule::Bound
-    } else if needs.is_read() {
-        Rule::Hedged
-    } else {
-        Rule::Free
-    }
+fn rule_of(cx: &mut RequestContext, running: &InFlightRequest, to: NodeId) -> Result<Rule, StoreError> {
+    let is_owner = cx.view.is_owner(running.partition, to);
+    Ok(match running.affinity(cx)? {
+        Affinity::Required if is_owner || running.unit.action.is_some() => Rule::Bound,
+        Affinity::Preferred if is_owner => Rule::Ordered,
+        _ if running.needs.is_read() => Rule::Hedged,
+        _ => Rule::Free,
+    })
 }
 
 /// Returns the time at which a request leaves a first owner that it cannot reach, even before the takeover. A removal is
@@ -154,6 +159,13 @@ impl Coordinator {
         (left_us / 3).max(3 * self.peers.patience_us(peer))
     }
 
+    /// Returns the time at which a request that is sent now counts as lost, although its owner answers probes.
+    fn lost_us(&self, cx: &RequestContext, running: &InFlightRequest, to: NodeId) -> u64 {
+        let sending_us = running.request.op.payload_bytes() as u64 * TRANSFERS / SLOWEST_BYTES_PER_US;
+        let left_us = running.remaining_us(cx);
+        cx.now.mono_us + self.attempt_us(to, left_us).max(sending_us.min(left_us / 4 * 3))
+    }
+
     /// Sends a request to the owner `to`, or holds it until that owner can be reached. Returns its ticket.
     pub(in crate::node::coordinator) fn begin_attempt(
         &mut self,
@@ -161,8 +173,8 @@ impl Coordinator {
         running: &mut InFlightRequest,
         to: NodeId,
     ) -> Result<Ticket, StoreError> {
-        let (now_us, sequence, rule) = (cx.now.mono_us, self.ticket(), rule_of(cx, running, to));
-        let until_us = now_us + self.attempt_us(to, running.remaining_us(cx));
+        let (now_us, sequence, rule) = (cx.now.mono_us, self.ticket(), rule_of(cx, running, to)?);
+        let until_us = self.lost_us(cx, running, to);
         let Attempt { resends, lapses, .. } = running.attempt;
         running.attempt = Attempt { rule, until_us, resends, lapses, ..Attempt::default() };
         if rule == Rule::Hedged {
@@ -171,9 +183,13 @@ impl Coordinator {
             cx.stats.add("forwards_total", 1);
             return self.send_forward(cx, running, to, sequence).map(|()| sequence);
         }
+        if running.attempt.uses_relays() {
+            self.measure_detours(cx, to, running.partition);
+        }
         let hop = match self.reach(cx, to) {
             _ if rule == Rule::Free => to,
             Reach::Through(hop) => hop,
+            _ if rule == Rule::Ordered => to,
             Reach::Unknown | Reach::Lost => {
                 running.wake_us = now_us;
                 return Ok(sequence);
@@ -230,7 +246,9 @@ impl Coordinator {
         } else {
             // The patience leaves time for a probe's answer. The renewal and the lag of the clock reading take one more round trip.
             let span_us = self.peers.patience_us(to) + self.peers.round_trip_us(to);
-            (self.peers.owed_since_us(to).unwrap_or(now_us) + span_us).min(running.attempt.until_us)
+            let since_us =
+                if running.attempt.uses_relays() { self.unreached_since_us(to) } else { self.peers.owed_since_us(to) };
+            (since_us.unwrap_or(now_us) + span_us).min(running.attempt.until_us)
         };
         leaves_us.max(least_us).min(running.deadline_us).min(running.lease.ends_us).min(now_us + LEASE_MAX_US)
     }
@@ -258,19 +276,20 @@ impl Coordinator {
         }
         self.peers.expect(to, partition, now_us);
         running.wake_us = now_us + CHECK_US;
+        if attempt.uses_relays() && self.peers.is_late(to) {
+            self.contacts.search(to, partition, self.peers.owed_since_us(to).unwrap_or(now_us), now_us);
+        }
         let reach = match attempt.rule {
             Rule::Timed => Reach::Lost,
             Rule::Hedged | Rule::Free if !self.hears(cx, to) || now_us >= attempt.until_us => Reach::Lost,
             Rule::Hedged | Rule::Free => Reach::Through(to),
-            Rule::Bound => {
-                if self.peers.is_late(to) {
-                    self.contacts.search(to, partition, self.peers.owed_since_us(to).unwrap_or(now_us), now_us);
-                }
-                match self.reach(cx, to) {
-                    Reach::Unknown if now_us >= last_chance_us(&running) && !self.hears(cx, to) => Reach::Lost,
-                    reach => reach,
-                }
+            Rule::Ordered => {
+                self.known_hop(cx, to).filter(|_| now_us < attempt.until_us).map_or(Reach::Lost, Reach::Through)
             }
+            Rule::Bound => match self.reach(cx, to) {
+                Reach::Unknown if now_us >= last_chance_us(&running) && !self.hears(cx, to) => Reach::Lost,
+                reach => reach,
+            },
         };
         match reach {
             Reach::Unknown => {}
@@ -323,7 +342,7 @@ impl Coordinator {
         let Some(until_us) = self.clocks.translate(way.peer, lease_us) else { return way.ask_clock(cx) };
         if sends_copy {
             send_relayed(cx, running, (way, ticket), until_us, Some(attempt.original_us));
-            let until_us = now_us + self.attempt_us(way.peer, running.remaining_us(cx));
+            let until_us = self.lost_us(cx, running, way.peer);
             running.attempt = Attempt { progress: Progress::Copied, hop: Some(way.hop), lease_us, until_us, ..attempt };
         } else if lease_us > attempt.lease_us && attempt.lease_us <= now_us + span_us / 2 + CHECK_US {
             way.send(cx.out, ForwardingBody::Renew { ticket, until_us });

@@ -5,6 +5,7 @@
 //! | `attempt` | sender | sends a request, renews its lease, and decides when to leave the owner |
 //! | `clocks` | sender | reads the peers' clocks, on which it states the leases |
 //! | `reach` | sender | looks for a relay to a silent first owner, and decides on the takeover |
+//! | `detours` | sender | looks for a relay around a slow link |
 //! | `inquiry` | sender | asks a silent owner for the outcome of a write that the next coordinator has rejected |
 //! | `lease` | owner | knows until when each sender waits |
 //! | `copies` | owner | runs a request once although it arrives on two paths, and answers on both |
@@ -13,6 +14,7 @@ pub(super) mod attempt;
 mod client;
 pub(super) mod clocks;
 pub(super) mod copies;
+mod detours;
 pub(super) mod inquiry;
 pub(super) mod lease;
 pub(super) mod reach;
@@ -113,6 +115,7 @@ impl Coordinator {
             ForwardingBody::Clock { asked_us, mono_us, wall_ms } => {
                 self.clocks.record(peer, (asked_us, cx.now), mono_us, wall_ms);
                 self.note_reached(way, now_us);
+                self.note_detour(way, asked_us, now_us);
             }
             ForwardingBody::Renew { ticket, until_us } => {
                 self.extend_lease(Origin::Peer { node: peer, ticket }, until_us);

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use super::detours::Detours;
 use super::{CHECK_US, Way, has_leases};
 use crate::data::id::{NodeId, Partition};
 use crate::node::coordinator::forward::UNRESPONSIVE_US;
@@ -46,6 +47,7 @@ struct Search {
 #[derive(Default)]
 pub(in crate::node::coordinator) struct Contacts {
     searches: BTreeMap<NodeId, Search>,
+    pub(super) detours: Detours,
     /// The time of each owner's latest reply to a forwarded request.
     pub(super) replied_us: BTreeMap<NodeId, u64>,
 }
@@ -68,6 +70,7 @@ impl Contacts {
     }
 
     pub(super) fn forget_unreachable(&mut self, view: &View) {
+        self.detours.forget_unreachable(view);
         self.replied_us.retain(|node, _| view.is_up(*node));
     }
 }
@@ -92,7 +95,7 @@ impl Coordinator {
             Some(search) if self.peers.is_unresponsive(node) => search.reach,
             Some(search) if self.peers.is_late(node) && search.reach != Reach::Lost => search.reach,
             _ if self.peers.is_unresponsive(node) => Reach::Unknown,
-            _ => Reach::Through(node),
+            _ => Reach::Through(self.contacts.detours.hop(node, cx.now.mono_us).unwrap_or(node)),
         }
     }
 
@@ -101,6 +104,14 @@ impl Coordinator {
         match has_leases(cx) {
             true => self.reach(cx, node) == Reach::Lost,
             false => !cx.view.is_up(node) || self.peers.is_silent_for(node, cx.now.mono_us, UNRESPONSIVE_US),
+        }
+    }
+
+    /// Returns the node through which a write that waits for no search reaches the owner `node`, if there is one.
+    pub(in crate::node::coordinator) fn known_hop(&self, cx: &RequestContext, node: NodeId) -> Option<NodeId> {
+        match self.reach(cx, node) {
+            Reach::Through(hop) => Some(hop),
+            Reach::Unknown | Reach::Lost => self.hears(cx, node).then_some(node),
         }
     }
 
@@ -168,7 +179,7 @@ impl Coordinator {
         }
     }
 
-    fn ask_on_all_ways(&self, cx: &mut RequestContext, peer: NodeId, partition: Partition) {
+    pub(super) fn ask_on_all_ways(&self, cx: &mut RequestContext, peer: NodeId, partition: Partition) {
         Way::direct(peer, partition).ask_clock(cx);
         if cx.options.planted == InjectedBug::SendersTakeOverAlone {
             return;
@@ -184,7 +195,7 @@ impl Coordinator {
 
     fn wake_forwards(&mut self, node: NodeId, now_us: u64) {
         let waiting = self.running.iter().filter(|(_, running)| {
-            matches!(running.stage, Stage::Forwarded { to, .. } if to == node) && running.attempt.is_bound()
+            matches!(running.stage, Stage::Forwarded { to, .. } if to == node) && running.attempt.uses_relays()
         });
         for ticket in waiting.map(|(ticket, _)| *ticket).collect::<Vec<Ticket>>() {
             if let Some(mut running) = self.unpark(ticket) {

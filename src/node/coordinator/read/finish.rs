@@ -22,6 +22,7 @@ use crate::node::coordinator::confirm::unshared;
 use crate::node::coordinator::errors::{effect_lost, removals_lost, too_many_entries};
 use crate::node::coordinator::request::{InFlightRequest, ProbeState};
 use crate::node::coordinator::restart::Restart;
+use crate::node::coordinator::retry::counter_dedup::link_own_copies;
 use crate::node::coordinator::retry::duplicate::{is_too_large_to_send, needs_any_of, unread_collection};
 use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
@@ -82,7 +83,7 @@ impl Coordinator {
         mut running: Box<InFlightRequest>,
         merged: Merged,
     ) -> Result<(), StoreError> {
-        let Merged { object, held, hinted, scope, op_known, mixed, has_demand, owner, as_of } = merged;
+        let Merged { mut object, held, hinted, scope, op_known, mixed, has_demand, owner, as_of } = merged;
         if held.len() > 1 && scope != Scope::Glance {
             self.schedule_read_repair(cx, &mut running, owner, &held, &object);
         } else if held.len() > 1 {
@@ -191,6 +192,9 @@ impl Coordinator {
         }
         let is_sure = running.request.fresh && running.receipt.disagreed.is_empty();
         let surplus = if is_sure { MissedRemovals::default() } else { MissedRemovals::new(&held, &object) };
+        if owner && held.len() > 1 && running.needs.handling == Handling::Increments {
+            link_own_copies(cx, running.partition, &mut object)?;
+        }
         let Some((running, object, _)) = self.walk(cx, running, object)? else { return Ok(()) };
         let others = self.others(cx, &running, &with_expiry(&object, as_of), owner)?;
         self.mutate(cx, running, object, others, owner, surplus)

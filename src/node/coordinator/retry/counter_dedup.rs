@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::data::collect::CollectTree;
-use crate::data::id::{Dot, NodeId, OpId};
+use crate::data::id::{Dot, NodeId, OpId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::path::Path;
@@ -35,6 +35,24 @@ pub(in crate::node::coordinator) struct CounterDedup {
     /// The increments that may be counted twice, and for which at least one owner has not reported whether its counter
     /// total already contains them.
     unheard: BTreeSet<OpId>,
+}
+
+/// Returns the dot with which a tally has counted this increment, if the local replica knows of one.
+fn own_copy(cx: &mut RequestContext, partition: Partition, op_id: OpId) -> Result<Option<Dot>, StoreError> {
+    let known = cx.replica.known_op(cx.overlay, partition, op_id)?.filter(|known| known.tally);
+    Ok(known.map(|known| known.dot).or_else(|| cx.replica.announced(partition, op_id).map(|it| it.dot)))
+}
+
+/// Makes each retried increment in the merged rows count once, as far as the local replica knows its first attempt.
+pub(in crate::node::coordinator) fn link_own_copies(
+    cx: &mut RequestContext,
+    partition: Partition,
+    object: &mut Object,
+) -> Result<(), StoreError> {
+    for (op_id, path) in object.counted_beside() {
+        own_copy(cx, partition, op_id)?.into_iter().for_each(|dot| object.tallied(&path, dot));
+    }
+    Ok(())
 }
 
 impl Coordinator {
@@ -63,10 +81,14 @@ impl Coordinator {
         let mut unheard = BTreeSet::new();
         for (op_id, path) in &doubts {
             if owner {
-                match (cx.replica.known_op(cx.overlay, partition, *op_id)?, cx.replica.announced(partition, *op_id)) {
-                    (Some(known), _) if known.tally => object.tallied(path, known.dot),
-                    (_, Some(announced)) => object.tallied(path, announced.dot),
-                    (None, _) if is_old(op_id) && !is_held(cx.options.me, path) => drop(unheard.insert(*op_id)),
+                match own_copy(cx, partition, *op_id)? {
+                    Some(dot) => object.tallied(path, dot),
+                    None if is_old(op_id)
+                        && !is_held(cx.options.me, path)
+                        && cx.replica.known_op(cx.overlay, partition, *op_id)?.is_none() =>
+                    {
+                        unheard.insert(*op_id);
+                    }
                     _ => {}
                 }
             }

@@ -20,7 +20,9 @@ use crate::node::coordinator::forwarding::lease::Lease;
 use crate::node::coordinator::node_set::NodeMap;
 use crate::node::coordinator::quorum::{Owners, Quorum};
 use crate::node::coordinator::read::gather::is_blind;
-use crate::node::coordinator::request::{InFlightRequest, Payload, Replicating, Stage, fallback_after_us};
+use crate::node::coordinator::request::{
+    InFlightRequest, Payload, Replicating, Stage, fallback_after_us, orders_writes,
+};
 use crate::node::coordinator::{AWAITED_US, Coordinator, Origin, RequestContext, ack, missing, owners, push_answer};
 use crate::node::effects::Effects;
 use crate::node::health::Health;
@@ -168,6 +170,7 @@ impl Coordinator {
             && (!consistency.owners_only || matches!(origin, Origin::Door { sole: true, .. }))
             && fallback_after_us(cx, remaining_us) >= LIGHT_US
             && self.is_healthy(cx, partition)
+            && (self.leads(cx, partition) || !orders_writes(cx, consistency.write))
             && self.units.is_free(&request.key)
             && self.admit(cx, &request, &Decoded::default()).is_ok()
             && is_blind(cx, partition, &request, needs)?

@@ -10,6 +10,18 @@ impl Cluster {
         self.deliver(node, Event::News(News::View(Arc::new(view))));
     }
 
+    /// Makes each of these owners take itself for the first one, so that it coordinates its clients' writes without a doubt.
+    /// Unlike the other methods, this one lets four seconds pass.
+    pub fn with_rivals(mut self, nodes: &[usize]) -> Self {
+        for &node in nodes {
+            let view = (0..node).fold(self.view.clone(), |view, earlier| view.with_yielding(self.id(earlier), true));
+            self.deliver(node, Event::News(News::View(Arc::new(view))));
+        }
+        let delay_us = std::mem::take(&mut self.delay_us);
+        self.wait(4);
+        Self { delay_us, ..self }
+    }
+
     pub fn all_but(&self, node: usize) -> Vec<usize> {
         (0..self.nodes.len()).filter(|other| *other != node).collect()
     }

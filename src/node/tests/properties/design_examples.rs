@@ -73,13 +73,13 @@ fn architecture_a_write_with_one_owner_down() {
 fn anti_entropy_a_set_converges_after_a_partition() {
     const KEY: &str = "cart:42";
     let (mut cluster, [n1, n2, n3]) = start(["n1", "n2", "n3"]);
-    write(&mut cluster, n1, KEY, Level::Quorum, add("apple"));
+    write(&mut cluster, n1, KEY, Level::LocalQuorum, add("apple"));
     assert_eq!(state(&mut cluster, n3, KEY), "apple@A1 {A:1}");
 
     cluster.cut_off(&[n3]);
     write(&mut cluster, n3, KEY, Level::Count(1), add("plum"));
     cluster.cut_off(&[n1, n2]);
-    write(&mut cluster, n1, KEY, Level::Quorum, add("pear"));
+    write(&mut cluster, n1, KEY, Level::LocalQuorum, add("pear"));
     write(&mut cluster, n2, KEY, Level::Quorum, Op::SetRemove { members: vec!["apple".into()] });
     assert_eq!(state(&mut cluster, n1, KEY), "pear@A2 {A:2, B:3}");
     assert_eq!(state(&mut cluster, n2, KEY), "pear@A2 {A:2, B:3}");

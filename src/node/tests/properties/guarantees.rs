@@ -199,6 +199,8 @@ fn a_retry_of_an_applied_write_reaches_its_level_through_a_fallback_node() {
     ];
     for (write, read, expected) in cases {
         let (mut cluster, [a, _, _, d, _]) = five_nodes();
+        // The coarse ticks of the start look like stalls, after which an addition would read before it is stored.
+        cluster.pass(3);
         // The first attempt reaches only its coordinator, and fails.
         let op_id = OpId::new(cluster.now.wall_ms, [7; 10]);
         cluster.unreachable = cluster.all_but(a);
@@ -226,6 +228,8 @@ fn a_fallback_node_stores_a_retry_that_was_partly_overwritten() {
         absent_only: false,
     };
     let (mut cluster, [a, _, _, d, _]) = five_nodes();
+    // The coarse ticks of the start look like stalls, after which an addition would read before it is stored.
+    cluster.pass(3);
     let (write, op_id) = (hash(&[("f1", "a"), ("f2", "b")]), OpId::new(cluster.now.wall_ms, [200; 10]));
     cluster.unreachable = cluster.all_but(a);
     let pending = cluster.post_attempt(a, write.clone(), op_id, true);

@@ -272,8 +272,8 @@ fn a_timed_out_addition_does_not_make_members_outlive_the_expiry() {
     let mut net = Cluster::scripted();
     net.finish(0, add("x"), None).unwrap();
     net.finish(0, expire_at(net.now.wall_ms + 100_000), None).unwrap();
-    let ticket = net.start(0, Level::All, add("a"));
-    net.deliver_except(|envelope| envelope.from == 2);
+    let ticket = net.start(0, Level::Quorum, add("a"));
+    net.deliver_except(|envelope| envelope.is_ack());
     net.in_flight.clear();
     for _ in 0..30 {
         net.skip_ms(1_000);

@@ -69,8 +69,9 @@ fn a_member_removed_meanwhile_is_not_relocated() {
     net.start(0, Level::Count(1), expire_at(ends_ms));
     net.in_flight.clear();
     net.skip_ms(2_000);
-    let added = net.start(2, Level::All, add("b"));
-    net.deliver_if(|envelope| envelope.from == 1 || envelope.to == 1);
+    let added = net.start(2, Level::Quorum, add("b"));
+    net.deliver_if(|envelope| envelope.to == 1);
+    net.in_flight.retain(|envelope| envelope.from != 1);
     net.deliver_if(|envelope| envelope.to == 0);
     let late = std::mem::take(&mut net.in_flight);
     let removed = net.start(1, Level::Quorum, Op::SetRemove { members: vec!["b".into()] });
@@ -79,7 +80,7 @@ fn a_member_removed_meanwhile_is_not_relocated() {
     net.in_flight = late;
     net.deliver_all();
     // An owner refused the write, and it has been removed, so it cannot be relocated.
-    assert!(net.result(added).is_err());
+    assert!(net.await_response(added).result.is_err());
     net.deliver_between(1, 2);
     assert_eq!(net.finish(1, Op::SetMembers, Some(0)), Ok(members(&["a"])));
 }
@@ -95,8 +96,9 @@ fn an_increment_deleted_meanwhile_is_not_subtracted_twice() {
         net.start(0, Level::Count(1), op);
         net.in_flight.clear();
     }
-    let added = net.start(2, Level::All, increment());
-    net.deliver_if(|envelope| envelope.from == 1 || envelope.to == 1);
+    let added = net.start(2, Level::Quorum, increment());
+    net.deliver_if(|envelope| envelope.to == 1);
+    net.in_flight.retain(|envelope| envelope.from != 1);
     net.deliver_if(|envelope| envelope.to == 0);
     let late = std::mem::take(&mut net.in_flight);
     let deleted = net.start(1, Level::Quorum, Op::Delete);

@@ -237,7 +237,9 @@ fn check_steps(of: &Use, steps: Vec<Step>, exact: bool) -> Result<(), TestCaseEr
         cluster.skip_ms(rest_ms);
         let op = model.with_one_expiry(draw_op(of, draw, number, cluster.now.wall_ms), cluster.now.wall_ms);
         (cluster.lagging, cluster.newest_first) = (misses, draw % 2 == 0);
-        let response = cluster.ask(at, op.clone());
+        // At the default level, only the first owner would coordinate writes.
+        let consistency = if !of.ends && draw % 3 == 0 { crate::node::tests::own_quorum() } else { Default::default() };
+        let response = cluster.ask_with(at, consistency, op.clone());
         let mut actual = response.result;
         history.push(format!("{} at {at}, deaf {misses:?}: {op:?} -> {actual:?}", cluster.now.wall_ms));
         if let Ok(Reply::Siblings { context, .. }) = &mut actual {
@@ -347,7 +349,7 @@ fn a_relocated_addition_keeps_the_ttl_of_the_entry_that_it_replaces() {
 #[test]
 fn an_expiry_survives_a_mutation_that_anti_entropy_delivered_first() {
     let node = 1;
-    let mut cluster = Cluster::in_sync(3);
+    let mut cluster = Cluster::in_sync(3).with_rivals(&[1, 2]);
     let hset = |list: &[&'static str]| Op::HashSet {
         fields: list.iter().map(|name| (Bytes::from_static(name.as_bytes()), Bytes::from_static(b"7"))).collect(),
         absent_only: false,
@@ -369,7 +371,7 @@ fn an_expiry_survives_a_mutation_that_anti_entropy_delivered_first() {
 /// A value that resets increments unknown to its coordinator must not also reset later increments.
 #[test]
 fn an_increment_after_a_set_survives() {
-    let mut cluster = Cluster::in_sync(3);
+    let mut cluster = Cluster::in_sync(3).with_rivals(&[1, 2]);
     cluster.lagging = Some(1);
     assert_eq!(cluster.ask_now(0, increment()).result, Ok(Reply::Integer(1)));
     cluster.lagging = None;
@@ -391,7 +393,7 @@ fn an_increment_after_a_set_survives() {
 fn a_set_does_not_succeed_before_earlier_increments_are_reset() {
     let is_unsure = |response: &Response| matches!(response.result, Err(RequestError::Timeout { mutation: true, .. }));
     for (late, other) in [(true, 0), (false, 0), (false, 2)] {
-        let mut cluster = Cluster::in_sync(3);
+        let mut cluster = Cluster::in_sync(3).with_rivals(&[1, 2]);
         cluster.lagging = Some(1);
         assert_eq!(
             cluster.ask_now(0, Op::Increment { by: Decimal::from_integer(5), integer: true }).result,
@@ -426,7 +428,7 @@ fn a_set_does_not_succeed_before_earlier_increments_are_reset() {
 #[test]
 fn an_increment_between_two_timestamps_of_a_set_survives() {
     for (ahead, other) in [(0, 2), (2, 0)] {
-        let mut cluster = Cluster::in_sync(3);
+        let mut cluster = Cluster::in_sync(3).with_rivals(&[1, 2]);
         cluster.ask_now(ahead, increment());
         // Only one owner holds a value with a later timestamp than the coordinator will assign.
         cluster.unreachable = vec![1, other];

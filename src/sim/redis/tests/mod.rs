@@ -2,6 +2,7 @@
 //! the method and the columns.
 
 mod cluster;
+mod races;
 mod scripts;
 mod serial;
 mod stamps;
@@ -168,8 +169,14 @@ fn measure_row(cluster: &mut Cluster, name: &str, budgets: [usize; 5]) -> [(&'st
         "MULTI" => 3,
         _ => 1,
     };
-    // Only the first owner reads a range of a stream, which adds a forward and its reply.
-    let forwarding = if name == "XRANGE" { 2 } else { 0 };
+    // The second owner forwards these too. Each key adds a forward and its reply, and each write an early reply.
+    let forwarding = match name {
+        "XRANGE" => 2,
+        "SET" | "MSET" => 3 * tickets,
+        // Its voucher saves the two messages of a round.
+        "ZADD" => 1,
+        _ => 0,
+    };
     [
         ("requests", alone.requests, requests),
         ("messages", alone.messages, messages),

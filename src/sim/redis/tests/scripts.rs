@@ -1,6 +1,6 @@
 //! The scripts of job queues run in their owner's lane, so their number of requests does not depend on their calls.
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, read};
 use super::{array, bulk, encode};
 
 /// The calls with which BullMQ completes one job and takes the next. `ARGV[1]` is the previous job.
@@ -56,4 +56,40 @@ fn a_script_that_publishes_its_job_before_removing_it_runs_call_by_call() {
     let script = "local job = redis.call('LINDEX', KEYS[1], -1) redis.call('PUBLISH', 'jobs', job) \
         redis.call('LREM', KEYS[1], -1, job) return job";
     assert!(requests(&mut Cluster::start(), script, 0) > 3);
+}
+
+const FILL: &str = "for field = 1, ARGV[1] do redis.call('HSET', KEYS[1], field, 1) end return 1";
+
+/// Returns the requests for twenty calls of [`FILL`].
+fn requests_to_fill(cluster: &mut Cluster, key: &str) -> usize {
+    let (outputs, counts) = cluster.exchange(&mut [cluster.connect()], &[array(&["EVAL", FILL, "1", key, "20"])]);
+    assert_eq!(outputs, [":1\r\n"]);
+    counts.requests
+}
+
+#[test]
+fn a_script_is_one_bundle_if_it_is_new_or_was_too_long_in_another_slot() {
+    let mut cluster = Cluster::start();
+    let (key, other) = (cluster.key_at(0), cluster.key_at(1));
+    // The second request copies the script to the directory.
+    assert_eq!(requests_to_fill(&mut cluster, &key), 2);
+    assert_eq!(cluster.exchange_slowly(&array(&["EVAL", FILL, "1", &other, "300"])), ":1\r\n");
+    assert_eq!(requests_to_fill(&mut cluster, &key), 1);
+}
+
+#[test]
+fn a_script_that_has_waited_for_a_long_one_is_still_one_bundle() {
+    let mut cluster = Cluster::start();
+    let key = cluster.key_at(0);
+    cluster.delays_us = [[2_000; 3]; 3];
+    let mut long = cluster.submit(0, &array(&["EVAL", FILL, "1", &key, "257"]));
+    cluster.rest(100_000);
+    let mut short = cluster.submit(1, &array(&["EVAL", FILL, "1", &key, "100"]));
+    let has_ended = (0..500).any(|_| {
+        cluster.rest(10_000);
+        read(&mut long) == ":1\r\n"
+    });
+    // A hundred single calls would take at least 800 ms of simulated time.
+    cluster.rest(100_000);
+    assert_eq!((has_ended, &read(&mut short)[..]), (true, ":1\r\n"));
 }

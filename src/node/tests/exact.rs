@@ -1,0 +1,106 @@
+//! The replies to majority writes are those of one Redis: through any node of a healthy cluster, and through a node that returns.
+
+use super::*;
+use crate::data::decimal::Decimal;
+use crate::data::op::DeadlineCondition;
+use crate::data::sorted::{ScoreRule, SortedOp};
+
+fn increment(field: Option<&'static str>) -> Op {
+    let (by, integer) = (Decimal::from_integer(1), true);
+    field.map_or(Op::Increment { by, integer }, |field| Op::HashIncrement { field: field.into(), by, integer })
+}
+
+/// Returns the additions that reply 1 only to their first client.
+fn additions() -> [Op; 5] {
+    [
+        increment(None),
+        increment(Some("f")),
+        Op::SetAdd { members: vec!["m".into()] },
+        Op::HashSet { fields: vec![("f".into(), "1".into())], absent_only: false },
+        SortedOp::Add { members: vec![("m".into(), 1.0)], rule: ScoreRule::ALWAYS, counts_changes: false }.into_op(),
+    ]
+}
+
+fn expire_in(cluster: &Cluster, ms: u64) -> Op {
+    Op::SetDeadline { at_ms: Some(cluster.now.wall_ms + ms), condition: DeadlineCondition::Always }
+}
+
+#[test]
+fn racing_additions_get_the_replies_of_one_order() {
+    for op in additions() {
+        let mut cluster = Cluster { delay_us: 10_000, ..Cluster::of(&["a", "b", "c", "d", "e"], 1) };
+        let in_turn = [0; 5].map(|node| cluster.run(node, "alone", op.clone()));
+        let tickets = [4, 3, 2, 1, 0].map(|node| {
+            let request = cluster.request("k", op.clone(), Consistency::default());
+            cluster.submit(node, request, Terms::default())
+        });
+        let raced = tickets.map(|ticket| cluster.answer(ticket).0.result.unwrap());
+        let count = |replies: &[Reply], reply| replies.iter().filter(|other| **other == reply).count();
+        assert!(raced.iter().all(|it| count(&raced, it.clone()) == count(&in_turn, it.clone())), "{op:?}: {raced:?}");
+    }
+}
+
+#[test]
+fn a_write_through_another_owner_takes_one_round_trip_to_the_first() {
+    let claim = Op::Set { value: "1".into(), expiry: SetExpiry::Never, condition: Condition::Absent, old: false };
+    for op in additions().into_iter().chain([put("1"), claim]) {
+        let mut cluster = Cluster::distant();
+        for (node, key) in [(1, "a"), (2, "b")] {
+            let request = cluster.request(key, op.clone(), Consistency::default());
+            let (began_us, (response, _)) = (cluster.now.mono_us, cluster.call(node, request, Terms::default()));
+            assert_eq!(response.receipt.coordinator, Some(cluster.id(0)), "{op:?}");
+            assert_eq!((response.result.is_ok(), cluster.now.mono_us - began_us), (true, ROUND_TRIP_US), "{op:?}");
+        }
+    }
+}
+
+#[test]
+fn a_returned_owner_computes_no_reply_from_its_old_copy() {
+    for (op, absent, node) in additions().into_iter().flat_map(|op| (0..9).map(move |at| (op.clone(), at / 3, at % 3)))
+    {
+        let mut cluster = Cluster { repairs: false, ..Cluster::new() };
+        let [first, second] = [0; 2].map(|node| cluster.run(node, "alone", op.clone()));
+        cluster.isolate(Some(absent));
+        assert_eq!(cluster.run((absent + 1) % 3, "k", op.clone()), first);
+        cluster.isolate(None);
+        assert_eq!(cluster.run(node, "k", op.clone()), second, "{op:?} at {node} after the return of {absent}");
+    }
+}
+
+#[test]
+fn a_returned_owner_keeps_a_ttl_that_was_extended_in_its_absence() {
+    for op in additions() {
+        let mut cluster = Cluster { repairs: false, ..Cluster::new() };
+        cluster.run(0, "k", op.clone());
+        cluster.run(0, "k", expire_in(&cluster, 5_000));
+        cluster.isolate(Some(0));
+        cluster.run(1, "k", expire_in(&cluster, 3_600_000));
+        let extended = cluster.run(1, "k", Op::Deadline);
+        cluster.isolate(None);
+        cluster.run(0, "k", op.clone());
+        cluster.repairs = true;
+        cluster.wait(5);
+        assert_eq!(cluster.run(0, "k", Op::Deadline), extended, "{op:?}");
+    }
+}
+
+#[test]
+fn one_cut_link_leaves_the_first_owner_as_the_only_coordinator() {
+    let mut cluster = Cluster { cut: [(0, 1), (1, 0)].into(), ..Cluster::new() };
+    for count in 1..=300 {
+        let (response, _) = cluster.run_with(count as usize % 3, "k", increment(None), Terms::default());
+        assert_eq!((response.result, response.receipt.coordinator), (Ok(Reply::Integer(count)), Some(cluster.id(0))));
+    }
+}
+
+#[test]
+fn a_returned_owner_counts_its_unheard_increment_once_in_a_reply() {
+    let mut cluster = Cluster { repairs: false, cut: [(0, 1), (0, 2), (2, 0)].into(), ..Cluster::new() };
+    let request = cluster.request("k", increment(None), Consistency::default());
+    let ticket = cluster.submit(1, request, Terms::default());
+    cluster.cut.insert((1, 0));
+    assert_eq!(cluster.answer(ticket).0.result, Ok(Reply::Integer(1)));
+    cluster.cut.clear();
+    cluster.wait(1);
+    assert_eq!(cluster.run(0, "k", increment(None)), Reply::Integer(2));
+}
