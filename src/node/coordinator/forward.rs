@@ -61,9 +61,13 @@ impl Coordinator {
         } else if place.is_none() && reads_one_replica(running) {
             self.usual_owner(cx, running, tried).or_else(|| self.any_owner(cx, running, tried))
         } else {
+            // A client that repeats its write here has already waited for the first owner.
+            let is_repeated = running.earlier == Earlier::Possible && !running.request.alike;
             match running.affinity(cx)? {
                 Affinity::None if place.is_some() => None,
-                Affinity::Preferred if place.is_some() && self.expects_lower_level(cx, running) => None,
+                Affinity::Preferred if place.is_some() && (is_repeated || self.expects_lower_level(cx, running)) => {
+                    None
+                }
                 Affinity::None => self.any_owner(cx, running, tried),
                 affinity => self.first_owner(cx, running, affinity, tried),
             }
