@@ -106,8 +106,8 @@ impl NetOptions {
         transport.stream_receive_window(VarInt::from_u32(self.stream_window_bytes));
         transport.receive_window(VarInt::from_u64(link).expect("the clamped windows fit in 62 bits"));
         transport.send_window(link);
-        // Each stream has its own priority, so fairness between equal priorities never applies.
-        transport.send_fairness(false);
+        // Without fairness, quinn continues a stream until its buffer is empty, even if one of higher priority has data.
+        transport.send_fairness(true);
 
         // SWIM sends a few datagrams of about a kilobyte per second, and old ones are worthless, so small buffers
         // suffice.
