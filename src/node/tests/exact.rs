@@ -69,16 +69,19 @@ fn a_returned_owner_computes_no_reply_from_its_old_copy() {
 
 #[test]
 fn a_returned_owner_keeps_a_ttl_that_was_extended_in_its_absence() {
-    for op in additions() {
-        let mut cluster = Cluster { repairs: false, ..Cluster::new() };
+    // An addition of another member finds no live entry among its own rows.
+    let member = |name: &'static str| Op::SetAdd { members: vec![name.into()] };
+    for (op, next) in additions().map(|op| (op.clone(), op)).into_iter().chain([(member("a"), member("b"))]) {
+        let mut cluster = Cluster { repairs: false, ..Cluster::of(&["a", "b", "c"], 1) };
         cluster.run(0, "k", op.clone());
         cluster.run(0, "k", expire_in(&cluster, 5_000));
         cluster.isolate(Some(0));
         cluster.run(1, "k", expire_in(&cluster, 3_600_000));
         let extended = cluster.run(1, "k", Op::Deadline);
         cluster.isolate(None);
-        cluster.run(0, "k", op.clone());
-        cluster.repairs = true;
+        cluster.delay_us = 40_000;
+        cluster.run(0, "k", next);
+        (cluster.repairs, cluster.delay_us) = (true, 0);
         cluster.wait(5);
         assert_eq!(cluster.run(0, "k", Op::Deadline), extended, "{op:?}");
     }

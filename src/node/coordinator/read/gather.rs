@@ -103,6 +103,8 @@ impl Coordinator {
         let purpose = match needs.is_read() {
             true => Purpose::Read,
             false if needs_rows || demand.is_some() => Purpose::PreRead,
+            // A search for an anchor gives up early, and a copy in doubt would then start the key anew without its TTL.
+            false if running.probe.for_anchor && running.probe.doubts_copy && request.fresh => Purpose::Order,
             false if running.probe.for_anchor && (asks_beside || running.probe.numeric_recheck) => Purpose::Anchor,
             false if asks_beside || running.probe.numeric_recheck => Purpose::Recheck,
             false if needs_order(cx, &running) || running.probe.doubts_copy && request.fresh => Purpose::Order,
