@@ -121,7 +121,9 @@ impl Shared {
 
     /// Sends a command once and records it, unless it certainly had no effect. Returns true if it succeeded.
     fn call(&self, connection: &mut redis::Connection, key: String, command: Command) -> bool {
-        let line = format!("SERIAL {} -- {}", self.serial, command.line(&key));
+        // The history without `SERIAL` must break the checker, which one at `quorum` does only by chance.
+        let levels = if self.serial == "yes" { "" } else { "READ one WRITE one " };
+        let line = format!("{levels}SERIAL {} -- {}", self.serial, command.line(&key));
         let began = self.began.elapsed();
         let end = match redis::cmd("TW.WITH").arg(line.split(' ').collect::<Vec<_>>()).query(connection) {
             Ok(reply) => Some((self.began.elapsed(), reply)),

@@ -1,6 +1,6 @@
 //! A black-box test of serial commands under a partition, one cut link, kills, a pause and a resize.
 //!
-//! Four workloads share the cluster and its faults: a recorded history with `SERIAL`, the same one without it, redis-py
+//! Four workloads share the cluster and its faults: a recorded history with `SERIAL`, the same one at `one`, redis-py
 //! under a policy, and audited plain writes. `--nocapture` shows how soon the majority side answers after each fault.
 
 mod history;
