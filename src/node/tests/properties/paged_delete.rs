@@ -72,7 +72,7 @@ fn an_emptied_hash_of_counters_can_be_overwritten() {
     let mut cluster = Cluster::in_sync(3);
     let count = |field| Op::HashIncrement { field: name(field), by: Decimal::from_integer(1), integer: true };
     for number in 0..LARGE {
-        assert!(cluster.ask(number % 3, count(number / 3)).result.is_ok());
+        assert!(cluster.ask_with(number % 3, crate::node::tests::own_quorum(), count(number / 3)).result.is_ok());
     }
     assert!(cluster.ask(1, Op::Delete).result.is_err());
     assert_eq!(remove_all(&mut cluster, 1, false), LARGE.div_ceil(3));

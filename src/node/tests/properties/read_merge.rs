@@ -209,6 +209,8 @@ proptest! {
             }
         }
         cluster.unreachable.clear();
+        // An overdue timer must not let a waiting write run between the reads.
+        cluster.tick(0);
         // Time does not advance here, so nothing expires between pages.
         let whole = if of_set { Op::SetMembers } else { Op::HashAll };
         let levels = [Level::All, Level::Quorum, Level::Count(1)];
