@@ -79,8 +79,8 @@ async fn old_member_returns(variable: &str, version: u64) {
         let replies = cluster.nodes.resp(node).await.pipeline(reads).await;
         assert_eq!(replies, [":2", "b", ":2", ":1", ":2", ":1"], "n{node} at {level}");
     }
-    let delivered = cluster.nodes.resp(3).await.line("XREADGROUP GROUP g c STREAMS stream >").await;
-    assert!(delivered.contains("1-1"), "{delivered}");
+    let delivered = cluster.nodes.resp(3).await.flat("XREADGROUP GROUP g c STREAMS stream >").await;
+    assert_eq!(delivered, ["stream", "1-1", "a", "1"]);
 }
 
 async fn until_version(cluster: &Cluster, nodes: &[u16], version: u64) {
