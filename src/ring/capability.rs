@@ -34,6 +34,7 @@ capabilities! {
         SortedSets: "Keys can hold sorted sets and HyperLogLogs.",
         WaitReports: "An owner tells the sender of a forwarded write that the write waits for its key.",
         OperationSync: "A replica that catches up also fetches the operation IDs.",
+        OwnHints: "An owner can keep a hint for itself until its full sync has ended.",
     }
     SNAPSHOTS_VERSION {
         Recovery: "The survivors of a lost majority can recover the cluster record.",

@@ -295,8 +295,8 @@ impl Handoff {
         Ok(bytes)
     }
 
-    /// Applies a hint to the local replica, because a layout change has given this node the partition since it stored
-    /// the hint. Returns false if a running full sync will deliver the write, so that the hint must wait.
+    /// Applies a hint to the local replica. This node has stored the hint while it was catching up, or before a layout change
+    /// gave it the partition. Returns false if a running full sync will deliver the write, so that the hint must wait.
     fn apply_own_hint(
         &mut self,
         cx: &mut ShardContext,

@@ -30,7 +30,7 @@ impl Cluster {
 }
 
 #[test]
-fn an_owner_in_a_full_sync_asks_a_fallback_node_to_stand_in_for_it() {
+fn an_owner_in_a_full_sync_counts_as_a_fallback_node() {
     let mut cluster = Cluster::of(&["z"; 4], 1);
     (cluster.repairs, cluster.remember, cluster.cut) = (false, true, [(1, 0), (1, 3)].into());
     let first = cluster.request("k", Op::SetAdd { members: vec!["m".into()] }, Consistency::default());
@@ -43,6 +43,60 @@ fn an_owner_in_a_full_sync_asks_a_fallback_node_to_stand_in_for_it() {
         cluster.call(0, Request { fresh: false, consistency, ..first }, Terms::default());
     assert_eq!((result, receipt.duplicate), (Ok(Reply::Integer(1)), true));
     assert!(receipt.acks.iter().any(|ack| ack.stand_in_for == Some(cluster.nodes[0].0)), "{receipt:?}");
+}
+
+#[test]
+fn an_owner_in_a_full_sync_keeps_a_hint_for_itself_if_it_reaches_only_one_other_owner() {
+    let add = || Op::HashSet { fields: vec![("f".into(), "v".into())], absent_only: false };
+    let without_effect = Op::HashSet { fields: vec![("f".into(), "other".into())], absent_only: true };
+    for (coordinator, other) in [(0, None), (1, None), (0, Some(without_effect))] {
+        for is_noticed in [false, true] {
+            let mut cluster = Cluster::of(&["z"; 4], 1);
+            (cluster.repairs, cluster.remember, cluster.cut) = (false, true, [(1, 0), (1, 3)].into());
+            let first = cluster.request("k", add(), own_quorum());
+            cluster.call(1, first.clone(), Terms::default()).0.result.unwrap();
+            cluster.cut.clear();
+            cluster.begin_full_sync();
+            match is_noticed {
+                true => cluster.cut_off(&[0, 1]),
+                false => cluster.unreachable = vec![2, 3],
+            }
+
+            let case = format!("{other:?} at {coordinator}, noticed: {is_noticed}");
+            let (request, reply) = match other.clone() {
+                Some(op) => (cluster.request("k", op, Consistency::default()), Reply::Integer(0)),
+                None => (first, Reply::Integer(1)),
+            };
+            let (Response { result, receipt }, _) =
+                cluster.call(coordinator, Request { fresh: false, ..request }, Terms::default());
+            assert_eq!(result, Ok(reply), "{case}");
+            let syncing = cluster.id(0);
+            let is_own_hint = receipt.acks.iter().any(|ack| (ack.node, ack.stand_in_for) == (syncing, Some(syncing)));
+            assert!(is_own_hint && receipt.is_degraded(), "{case}: {receipt:?}");
+            assert!(cluster.hints(0).0 > 0, "{case}");
+
+            cluster.reconnect();
+            cluster.repairs = true;
+            cluster.wait(30);
+            assert_eq!(cluster.hints(0).0, 0, "{case}");
+            assert_eq!(cluster.read(0, Level::Count(1), Op::HashLength), Some(Reply::Integer(1)), "{case}");
+        }
+    }
+}
+
+#[test]
+fn a_strict_write_does_not_count_the_hint_of_an_owner_in_a_full_sync() {
+    let mut cluster = Cluster { repairs: false, holds: Envelope::is_write, ..Cluster::of(&["z"; 4], 1) };
+    cluster.cut_off(&[0, 1]);
+    let consistency = Consistency { owners_only: true, ..own_quorum() };
+    let request = cluster.request("k", Op::SetAdd { members: vec!["m".into()] }, consistency);
+    let ticket = cluster.submit(1, request, Terms::default());
+    cluster.begin_full_sync();
+    cluster.release();
+
+    let error = cluster.answer(ticket).0.result.unwrap_err();
+    assert!(error.to_string().contains("(full sync in progress)"), "{error}");
+    assert!(cluster.hints(0).0 > 0);
 }
 
 #[test]

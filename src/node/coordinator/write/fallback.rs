@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use smallvec::smallvec;
+
 use super::build::is_too_large;
 use super::rebuild;
 use crate::data::clock::Hlc;
@@ -13,6 +15,7 @@ use crate::node::coordinator::node_set::NodeMap;
 use crate::node::coordinator::quorum::{Quorum, StandIns};
 use crate::node::coordinator::request::{InFlightRequest, Payload, Replicating, Stage};
 use crate::node::coordinator::{Coordinator, RequestContext, ack, write_quorum};
+use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Role, Ticket};
 
@@ -165,7 +168,7 @@ impl Coordinator {
         if owners.is_empty() {
             return Ok(());
         }
-        let (me, partition, sync) = (cx.options.me, running.partition, replicating.sync);
+        let partition = running.partition;
         let is_open = |owner| owners.contains(&owner) && !replicating.replaced.contains(owner);
         let quorum = &replicating.quorum;
         let may_count = |node| is_free(cx, replicating, node) || is_uncounted(replicating, node);
@@ -175,9 +178,44 @@ impl Coordinator {
         free.retain(|(node, _)| is_free(cx, replicating, *node) && stand_ins.iter().all(|pair| pair.1 != *node));
         stand_ins.extend(quorum.stand_ins(|owner| is_open(owner) && !quorum.depends_on(owner), free.into_iter()));
         replicating.replaced.extend(owners.iter().copied());
+        self.send_hints(cx, ticket, running, replicating, stand_ins)
+    }
+
+    /// Asks an owner that is catching up, and cannot apply the write yet, to keep it as a hint for itself. That owner is known
+    /// to be reachable, and no other fallback node need be. It counts as a fallback node, as it does in a read.
+    ///
+    /// A partition without fallback nodes takes no hints, because its users rely on every quorum being strict.
+    pub(super) fn ask_own_fallback(
+        &mut self,
+        cx: &mut RequestContext,
+        ticket: Ticket,
+        running: &InFlightRequest,
+        replicating: &mut Replicating,
+        owner: NodeId,
+    ) -> Result<(), StoreError> {
+        if cx.view.has(Capability::OwnHints) && cx.view.stand_ins(running.partition).next().is_some() {
+            self.send_hints(cx, ticket, running, replicating, smallvec![(owner, owner)])?;
+        }
+        if replicating.pending.contains(owner) || replicating.acks.contains(owner) {
+            replicating.replaced.insert(owner);
+            return Ok(());
+        }
+        self.ask_fallbacks(cx, ticket, running, replicating, &[owner])
+    }
+
+    /// Sends the write to each fallback node in `stand_ins`, as a hint for its owner.
+    fn send_hints(
+        &mut self,
+        cx: &mut RequestContext,
+        ticket: Ticket,
+        running: &InFlightRequest,
+        replicating: &mut Replicating,
+        stand_ins: StandIns,
+    ) -> Result<(), StoreError> {
         if stand_ins.is_empty() {
             return Ok(());
         }
+        let (me, partition, sync) = (cx.options.me, running.partition, replicating.sync);
         let Some(delta) = self.hint_for(cx, running, replicating)? else { return Ok(()) };
         for (owner, node) in stand_ins {
             cx.stats.add("stand_ins_asked_total", 1);
@@ -190,7 +228,7 @@ impl Coordinator {
                 continue;
             }
             // A coordinator that is not an owner has kept a new delta for every owner from the start.
-            let is_kept = matches!(replicating.payload, Payload::Delta(_))
+            let is_kept = owner != me && matches!(replicating.payload, Payload::Delta(_))
                 || cx.hints.keep(cx.overlay, partition, [owner].into_iter(), &delta, cx.options.hint_bytes_max)?;
             if is_kept {
                 cx.out.sync_if(sync);

@@ -123,8 +123,6 @@ impl Coordinator {
         }
         let others = cx.view.write_owners(partition).filter(|node| *node != me);
         let (others, mut away): (SmallVec<[NodeId; 4]>, SmallVec<_>) = others.partition(|node| cx.view.is_up(*node));
-        // An owner whose full sync will deliver the write cannot store it now, so it needs a fallback node like any other.
-        away.extend((owner && !keeps).then_some(me));
         replicating.refused = running.skip_local_apply.then(|| refused(cx, me, Refusal::Syncing));
         for node in others {
             self.send_payload(cx, (node, partition, ticket), &running.request.key, &replicating, encoded.as_ref());
@@ -133,6 +131,9 @@ impl Coordinator {
             } else {
                 replicating.pending.insert(node, None);
             }
+        }
+        if owner && !keeps {
+            self.ask_own_fallback(cx, ticket, &running, &mut replicating, me)?;
         }
         self.ask_fallbacks(cx, ticket, &running, &mut replicating, &away)?;
         if replicating.quorum.met(&replicating.acks) {
@@ -267,7 +268,10 @@ impl Coordinator {
                 if matches!(refusal, Refusal::ClockAhead { .. } | Refusal::Ended(_)) {
                     running.forgo_lower_level();
                 }
-                if !matches!(refusal, Refusal::ClockAhead { .. }) {
+                if refusal == Refusal::Syncing && place.is_none() {
+                    replicating.replaced.remove(from);
+                    self.ask_own_fallback(cx, ticket, &running, &mut replicating, from)?;
+                } else if !matches!(refusal, Refusal::ClockAhead { .. }) {
                     let owner = place.unwrap_or(from);
                     replicating.replaced.remove(owner);
                     self.ask_fallbacks(cx, ticket, &running, &mut replicating, &[owner])?;
