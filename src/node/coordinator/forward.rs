@@ -31,7 +31,8 @@ pub(super) const UNRESPONSIVE_US: u64 = 500_000;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Affinity {
     None,
-    /// The request is a majority write. A second coordinator would only make its reply inexact, so it waits for no takeover.
+    /// The request is a majority write, which waits for no takeover. At a second coordinator, its reply can be inexact, and a
+    /// transaction at the first owner can delete it unread.
     Preferred,
     /// A second coordinator could grant the same lock, or hand out the same entry.
     Required,

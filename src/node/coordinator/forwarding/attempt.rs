@@ -29,7 +29,8 @@ const OVERTAKEN_US: u64 = 5_000;
 /// second attempt would only compete with it for the links.
 const TRANSFERS: u64 = 3;
 const SLOWEST_BYTES_PER_US: u64 = 1;
-/// What each whole MiB of a request adds to its first lease. On a link to version 0.3.0, renewals queue behind the payload.
+/// A request's first lease lasts this much longer for each whole MiB of its payload, because on a link to version 0.3.0 the
+/// renewals of the lease queue behind that payload.
 const MEBIBYTE_US: u64 = 100_000;
 
 /// The rule by which a request leaves its owner.
@@ -42,7 +43,7 @@ enum Rule {
     Hedged,
     /// Any owner may coordinate the write, so it leaves an unresponsive one.
     Free,
-    /// The first owner orders the write, but it is correct at any owner. It leaves an unresponsive one that no relay reaches.
+    /// The write prefers its first owner. It goes to the next owner if the first is unresponsive and no relay reaches it.
     Ordered,
     /// The request needs its first owner, and leaves it only at a takeover.
     Bound,

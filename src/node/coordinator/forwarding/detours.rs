@@ -9,10 +9,11 @@ use crate::data::id::{NodeId, Partition};
 use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::ring::view::View;
 
-/// A relay takes no voucher, so it pays only if the direct round trip takes this many times as long, and this much longer.
+/// A relayed request carries no voucher, so it may cost a further round trip. A sender therefore uses a relay only if the direct
+/// round trip is `FACTOR` times as long as the relayed one, and at least `MARGIN_US` longer.
 const FACTOR: u64 = 4;
 const MARGIN_US: u64 = 50_000;
-/// The requests for an owner behind a slow link measure its relays at this interval.
+/// While a sender has requests for an owner behind a slow link, it measures the relayed round trips at this interval.
 const MEASURE_US: u64 = 100_000;
 /// A relay is used for this long after its latest answer.
 const VALID_US: u64 = 3 * MEASURE_US;
@@ -40,7 +41,7 @@ impl Detours {
 }
 
 impl Coordinator {
-    /// Asks `owner` through the relays, if its link has become slow and that is due.
+    /// Probes `owner` through the relays, if the direct link has become slow and the next measurement is due.
     #[inline]
     pub(super) fn measure_detours(&mut self, cx: &mut RequestContext, owner: NodeId, partition: Partition) {
         if self.peers.round_trip_us(owner) > MARGIN_US
@@ -55,7 +56,7 @@ impl Coordinator {
         }
     }
 
-    /// Takes an owner's answer to the question from `asked_us`. A relay stays in use for as long as it is fast.
+    /// Records an owner's answer to the probe that was sent at `asked_us`. A relay stays in use for as long as it is fast.
     pub(super) fn note_detour(&mut self, way: Way, asked_us: u64, now_us: u64) {
         let (took_us, detours) = (now_us.saturating_sub(asked_us), &mut self.contacts.detours);
         if way.is_relayed()
