@@ -162,6 +162,8 @@ pub struct Probe {
     pub numeric_recheck: bool,
     /// True if an addition confirms the local copy, or else reads the other owners (`confirm::doubts`).
     pub doubts_copy: bool,
+    /// The owners that have answered that read without rows, because their rows exceed a message.
+    pub oversized: NodeSet,
     /// The fallback nodes that have reported to a `DEL` that they hold no hint of its key.
     pub without_hints: NodeSet,
 }

@@ -40,6 +40,42 @@ fn set_field(name: &'static str, bytes: usize) -> Op {
     Op::HashSet { fields: vec![(name.into(), vec![b'x'; bytes].into())], absent_only: false }
 }
 
+#[test]
+fn a_returned_owner_overwrites_fields_whose_values_fit_in_no_message() {
+    let mut cluster = Cluster { repairs: false, ..Cluster::new() };
+    let names = ["a", "b"];
+    names.iter().for_each(|name| _ = cluster.run(0, "k", set_field(name, 1)));
+    cluster.isolate(Some(0));
+    names.iter().for_each(|name| _ = cluster.run(1, "k", set_field(name, 8 << 20)));
+    cluster.isolate(None);
+
+    let fields = Vec::from_iter(names.map(|name| (name.into(), "new".into())));
+    assert_eq!(cluster.run(0, "k", Op::HashSet { fields, absent_only: false }), Reply::Integer(0));
+    assert!(cluster.largest_rows > 16 << 20, "the owner has read the old values");
+    let read = Op::HashGet { fields: Vec::from_iter(names.map(Bytes::from)) };
+    assert!(cluster.run(1, "k", read) == Reply::Values(vec![Some("new".into()); 2]));
+}
+
+#[test]
+fn an_acknowledged_write_beats_the_values_that_fit_in_no_message() {
+    let mut cluster = Cluster { repairs: false, ..Cluster::of(&["a", "b", "c"], 1) };
+    let names = ["a", "b"];
+    cluster.isolate(Some(0));
+    cluster.ahead_ms = Some((1, 450));
+    names.iter().for_each(|name| _ = cluster.run(1, "k", set_field(name, 8 << 20)));
+    (cluster.ahead_ms, cluster.isolated) = (None, None);
+    cluster.reconnect();
+
+    // The report of the later timestamps arrives when the client may have retried the write.
+    cluster.delay_us = 20_000;
+    let fields = Vec::from_iter(names.map(|name| (name.into(), "new".into())));
+    let is_acknowledged = cluster.ask(0, Op::HashSet { fields, absent_only: false }).result.is_ok();
+    assert!(cluster.largest_rows > 16 << 20, "the owner has read the old values");
+    cluster.delay_us = 0;
+    let read = Op::HashGet { fields: vec!["a".into()] };
+    assert!(!is_acknowledged || cluster.run(1, "k", read) == Reply::Values(vec![Some("new".into())]));
+}
+
 /// Stores a write on the first owner only, retries it at the second, and then cuts the first owner off.
 fn retry_at_second_owner(cluster: &mut Cluster, request: Request) {
     let around_first: BTreeSet<_> = (1..4).flat_map(|other| [(0, other), (other, 0)]).collect();

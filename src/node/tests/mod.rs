@@ -398,11 +398,16 @@ impl Cluster {
                 (page, _) => self.pages.push(page.unwrap()),
             }
         }
-        for sent in out.sends {
-            let Outgoing { traffic, ref message, .. } = sent;
-            if let Some(body @ (Body::ReadReply { .. } | Body::Repair { .. })) = message.body() {
-                self.largest_rows = self.largest_rows.max(encoded_len(body));
+        for mut sent in out.sends {
+            if let Some(body @ (Body::ReadReply { .. } | Body::Repair { .. })) = sent.message.body() {
+                let (bytes, bytes_max) = (encoded_len(body), ShardOptions::new(sent.to).message_bytes_max);
+                self.largest_rows = self.largest_rows.max(bytes);
+                let oversized = sent.message.data().filter(|_| bytes > bytes_max);
+                if let Some(refusal) = oversized.and_then(|message| message.too_large(bytes_max)) {
+                    sent.message = refusal.into();
+                }
             }
+            let Outgoing { traffic, ref message, .. } = sent;
             let is_lost = matches!(message, Message::Handover(handover) if match handover.body {
                 HandoverBody::Compare(_) | HandoverBody::State(_) => !self.compares_ids,
                 HandoverBody::Snapshot(_) => self.worker.is_none(),

@@ -629,6 +629,12 @@ impl Coordinator {
             Err(Refusal::TooLarge { .. }) if running.paging.retry_scope.is_some() => {
                 return self.finish(cx, running, Err(effect_lost()));
             }
+            // The write needs no stored value, so it must not fail for their size. Its reply then counts the local fields.
+            Err(Refusal::TooLarge { .. }) if reads_only_for_reply(cx, &running, &reads) => {
+                running.receipt.disagreed.push(from);
+                running.probe.oversized.insert(from);
+                reads.hear(from, ack(cx, from, None, false), false);
+            }
             // A probe for an anchor is optional, so an oversized probe counts as a failed reply.
             Err(Refusal::TooLarge { bytes_max }) if !running.probe.for_anchor => {
                 let error = RequestError::CollectionTooLarge { entries: 0, bytes: bytes_max };
@@ -700,6 +706,18 @@ fn needs_order(cx: &RequestContext, running: &InFlightRequest) -> bool {
         && !running.is_sole()
         && running.needs.is_last_writer_wins()
         && running.writes_to_majority(cx)
+}
+
+/// Returns true if an addition reads the other owners for no other reason than a doubt about the local copy. A transaction or
+/// script also reads because it acts on the reply.
+fn reads_only_for_reply(cx: &RequestContext, running: &InFlightRequest, reads: &ReadPhase) -> bool {
+    running.probe.doubts_copy
+        && running.request.fresh
+        && !matches!(running.probe.state, ProbeState::Reading(_))
+        && running.unit.action.is_none()
+        && !running.probe.numeric_recheck
+        && reads.demand.is_none()
+        && !needs_order(cx, running)
 }
 
 /// Reads this owner's rows. `is_get` is true for a `GET`, and `alone` if no other replica will be asked.
