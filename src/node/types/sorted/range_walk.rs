@@ -12,7 +12,7 @@
 //! the 100 highest members and lists the rest. For ranks from both ends, such as `5 -6`, it first finds the two members
 //! that border the range, so that concurrent removals cannot make it list a member beyond them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -24,7 +24,7 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::RequestError;
 use crate::data::path::{Component, PLACES, Path};
-use crate::data::row::Generation;
+use crate::data::row::{Generation, Row};
 use crate::data::sorted::{self, Position, Range, Selection, SortedOp};
 use crate::data::types::Type;
 use crate::node::types::walk::{Narrowed, Progress};
@@ -125,6 +125,8 @@ pub(crate) struct RangeWalk {
     skipped: u64,
     /// The rows of the members that were kept, and the key's expiry rows.
     rows: Object,
+    /// The latest expiry row of each generation that an owner has reported with a list of members.
+    listed_expiries: BTreeMap<Path, Row>,
     kept: BTreeSet<Bytes>,
     kept_bytes: usize,
     stride: u64,
@@ -176,6 +178,7 @@ impl RangeWalk {
             take,
             skipped: 0,
             rows: Object::default(),
+            listed_expiries: BTreeMap::new(),
             kept: BTreeSet::new(),
             kept_bytes: 0,
             stride: STRIDE_MAX,
@@ -259,6 +262,10 @@ impl RangeWalk {
             self.stride = (self.stride / 8).max(STRIDE_MIN);
             return None;
         }
+        for (path, row) in replies.iter().flat_map(|reply| reply.of(Component::Deadline)) {
+            let latest = self.listed_expiries.remove(path).into_iter().fold(row.clone(), Row::joined);
+            self.listed_expiries.insert(path.clone(), latest);
+        }
         let ends = replies.iter().filter_map(|reply| Summary::of(reply)?.end);
         let end = self.window.earliest(ends);
         let mut fields: BTreeSet<Bytes> = replies.iter().flat_map(sorted::fields).collect_tree();
@@ -278,7 +285,7 @@ impl RangeWalk {
         next: Option<u64>,
         wall_ms: u64,
     ) -> Result<Progress, RequestError> {
-        let expired = carriers::expired::encode(evaluated, wall_ms, |_| true);
+        let expired = self.expired_generations(evaluated, wall_ms);
         let is_outdated = std::mem::replace(&mut self.window.expired, expired) != self.window.expired;
         self.rows.rows.extend(rows.of(Component::Deadline).map(|(path, row)| (path.clone(), row.clone())));
         let (summary, was_counting) = (Summary::of(rows), self.is_counting());
@@ -325,6 +332,19 @@ impl RangeWalk {
             return Err(RequestError::CollectionTooLarge { entries: MEMBERS_MAX, bytes: BYTES_MAX as u64 });
         }
         Ok(if is_done { self.finish(was_counting, evaluated, wall_ms) } else { Progress::Continues })
+    }
+
+    /// Returns the list of the generations that the owners must ignore when they order the members.
+    ///
+    /// The `merged` rows lack an expiry that an abridged read has left out, or that one owner has already collected. An owner
+    /// may still add the increments of that generation to a score, and would list the member in the wrong place.
+    fn expired_generations(&self, merged: &Object, wall_ms: u64) -> Vec<Generation> {
+        if self.listed_expiries.is_empty() {
+            return carriers::expired::encode(merged, wall_ms, |_| true);
+        }
+        let mut expiries = Object { rows: self.listed_expiries.clone() };
+        expiries.rows.extend(merged.of(Component::Deadline).map(|(path, row)| (path.clone(), row.clone())));
+        carriers::expired::encode(&expiries, wall_ms, |_| true)
     }
 
     /// Ends a pass through the set. `was_counting` is true if its last read, `evaluated`, only counted members.
