@@ -133,32 +133,6 @@ fn a_skipped_increment_returns_if_the_absent_owner_has_extended_it_unless_it_was
 }
 
 #[test]
-fn a_range_ignores_the_expired_increments_that_its_reads_skip() {
-    let score =
-        |member: String, by| SortedOp::Increment { member: member.into(), by, rule: ScoreRule::ALWAYS }.into_op();
-    let top = || SortedOp::Range { selection: Selection::highest(2) }.into_op();
-    let mut cluster = Cluster::new();
-    cluster.isolate(Some(2));
-    for number in 0..200 {
-        cluster.run(0, "k", score(format!("m{number}"), f64::from(100 + number)));
-    }
-    cluster.run(0, "k", expiry(&cluster, 100));
-    cluster.repairs = false;
-    cluster.wait(2);
-    cluster.run(0, "k", score("m199".into(), 2.0));
-    cluster.run(0, "k", Op::Kinds);
-    // The owners' lists differ, so the coordinator reads their members again by name.
-    cluster.lagging = Some(1);
-    let request = cluster.request("k", score("m198".into(), 1.0), Consistency::ONE);
-    cluster.call(0, request, Terms::default()).0.result.unwrap();
-
-    let abridged = cluster.count("reads_abridged_total");
-    let pair = |member: &'static str, score| (Bytes::from(member), crate::data::sorted::encode_score(score));
-    assert_eq!(cluster.run(0, "k", top()), Reply::Pairs(vec![pair("m199", 2.0), pair("m198", 1.0)]));
-    assert!(cluster.count("reads_abridged_total") > abridged);
-}
-
-#[test]
 fn a_serial_read_makes_the_expiries_final_that_plain_reads_skip() {
     let mut cluster = Cluster::new();
     assert_eq!(cluster.serially(0, Op::Get), Ok(Reply::Value(None)));

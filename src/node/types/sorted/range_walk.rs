@@ -417,3 +417,40 @@ fn extent(selection: &Selection) -> Option<(bool, u64, u64)> {
         Range::Rank(..) => None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::clock::{Hlc, Stamp};
+    use crate::data::id::{Dot, Incarnation};
+    use crate::data::row::Put;
+
+    const GENERATION: Generation = Generation(5);
+
+    fn expiry(counter: u64, at_ms: u64) -> Object {
+        let incarnation = Incarnation(1);
+        let put = Put::Deadline { stamp: Stamp { hlc: Hlc(counter), incarnation }, at_ms: Some(at_ms) };
+        Object::new([(Path::deadline(GENERATION), Row::born(put, Dot { incarnation, counter }, &[]))])
+    }
+
+    #[test]
+    fn a_walk_starts_over_if_only_the_lists_show_that_a_generation_has_expired() {
+        let (passed, extended, none) = (|| expiry(1, 100), || expiry(2, 10_000), Object::default);
+        // The lists of two owners, the merged rows of their members, and whether the generation has expired.
+        for (case, (lists, merged, has_expired)) in [
+            ([passed(), none()], none(), true),
+            ([passed(), extended()], none(), false),
+            ([extended(), passed()], none(), false),
+            ([passed(), none()], extended(), false),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            let mut walk = RangeWalk::new(&SortedOp::Range { selection: Selection::highest(2) }, 256).unwrap();
+            walk.start_large();
+            assert!(walk.compare(lists.into(), &[]).is_none());
+            let continues = matches!(walk.absorb(&merged, &merged, None, 1_000), Ok(Progress::Continues));
+            assert_eq!((continues, walk.expired().contains(&GENERATION)), (has_expired, has_expired), "case {case}");
+        }
+    }
+}
