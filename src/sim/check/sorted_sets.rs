@@ -245,6 +245,8 @@ fn queues(world: &World, objects: &Objects) -> Result<(), String> {
 
 /// Checks that the first pop to remove `member` has returned it. Otherwise the member survives only by the luck that a
 /// pop on the other side of a partition takes it too. A slow clock can let an abandoned attempt run late.
+///
+/// A retry that finds the set empty needs no such luck, if another pop has taken the member meanwhile and returns it.
 fn returns_what_it_took(world: &World, pops: &[&Call], add: &Call, member: &Bytes) -> Result<(), String> {
     let ledger = &world.ghost.ledger;
     let Some(first) = ledger.changes_of(add.op_id()).flat_map(|change| ledger.removals_of(change.dot)).next() else {
@@ -252,10 +254,16 @@ fn returns_what_it_took(world: &World, pops: &[&Call], add: &Call, member: &Byte
     };
     let Some(pop) = pops.iter().find(|pop| pop.request.op_id == first.log.op_id) else { return Ok(()) };
     let returned = pop.reply.as_ref().and_then(sorted::members_of).unwrap_or_default();
+    let has_returned = |other: &&Call| {
+        let members = other.reply.as_ref().and_then(sorted::members_of).unwrap_or_default();
+        let is_before = other.request.key == pop.request.key && other.begun_us < pop.ended_us;
+        is_before && members.iter().any(|(name, _)| name == member)
+    };
     if world.ghost.is_single(add.op_id())
         && returned.iter().all(|(name, _)| name != member)
         && !may_drop_element(world, pop)
         && !world.exempts(Exemption::WrongClock, pop, world.clock_error_ms(first.at_us) > 0)
+        && !world.exempts(Exemption::PoppedTwice, pop, returned.is_empty() && pops.iter().any(has_returned))
     {
         return Err(format!("{pop:?} has removed {member:?} without returning it"));
     }
