@@ -74,6 +74,7 @@ const DETECTED_BY_SCRIPT: &[InjectedBug] = &[
     InjectedBug::ExpiredIncrementsKept,
     InjectedBug::NotStampedAgain,
     InjectedBug::StraysNotTold,
+    InjectedBug::StaleEpochsHeard,
 ];
 
 #[derive(Clone, Copy, PartialEq)]

@@ -365,6 +365,7 @@ impl Cluster {
         shard.begin(now);
         shard.has_room = !self.full.contains(&node);
         match event {
+            Some(Event::Peer(received)) if !shard.admits(received.from, received.epoch, &received.message) => {}
             Some(Event::Peer(received)) if !shard.has_room && received.message.grows() => {}
             Some(Event::Peer(received)) if self.refuses_forwards && received.message.is_forward() => {
                 refuse(Event::Peer(received), "owner", Refusal::Busy { cause: "busy".into() }, &mut out);

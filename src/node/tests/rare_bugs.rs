@@ -126,3 +126,18 @@ fn generation_0_is_reopened_only_by_a_round_that_began_after_its_last_removal() 
         assert_eq!([now_ms, now_ms, now_ms + 1].map(|began_ms| collect(&mut cluster, began_ms)), expected);
     }
 }
+
+#[test]
+fn no_owner_acknowledges_the_write_of_a_node_that_has_lost_its_record() {
+    for planted in [InjectedBug::None, InjectedBug::StaleEpochsHeard] {
+        let mut cluster = Cluster::new().with_bug_everywhere(planted);
+        let first = Record::first((*cluster.view.layout).clone());
+        let view =
+            Arc::new(View::of_record(&Record { version: LATEST_VERSION, epoch: 9, settled: 8, ..first }).all_up());
+        for node in [1, 2] {
+            cluster.deliver(node, Event::News(News::View(view.clone())));
+        }
+        let (response, _) = cluster.run_with(0, "k", put("v"), Terms::default());
+        assert_eq!(response.result.is_ok(), planted == InjectedBug::StaleEpochsHeard, "{planted:?}: {response:?}");
+    }
+}
