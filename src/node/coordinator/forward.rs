@@ -3,6 +3,7 @@
 use super::admit::check_op_id;
 use super::confirm::bounds::holders;
 use super::errors::{in_doubt, is_from_busy_owner, removals_lost};
+use super::forwarding::copies::sequence_of;
 use super::forwarding::has_leases;
 use super::forwarding::inquiry::Inquiry;
 use super::node_set::NodeSet;
@@ -101,7 +102,7 @@ impl Coordinator {
             let wait_us = expiry::wait_us(&running, running.deadline_us.saturating_sub(cx.now.mono_us));
             // A client grants leases as soon as this node is upgraded, and may write a newer value after one has ended.
             let valid_us = wait_us.min(running.lease.ends_us.saturating_sub(cx.now.mono_us));
-            let ticket = expiry::ticket(self.ticket(), cx.now.wall_ms + valid_us / 1_000);
+            let ticket = expiry::ticket(sequence_of(cx.options, self.ticket()), cx.now.wall_ms + valid_us / 1_000);
             self.send_forward(cx, &running, to, ticket)?;
             cx.stats.add("forwards_total", 1);
             running.wake_us = cx.now.mono_us + wait_us;

@@ -2,6 +2,7 @@
 //!
 //! A sender starts no other attempt of a write before the lease has ended, unless the owner has replied or its process is dead.
 
+use super::copies::sequence_of;
 use super::inquiry::{Abandoned, Inquiry};
 use super::lease::{LEASE_MAX_US, Lease, is_leased, with_place};
 use super::reach::Reach;
@@ -213,8 +214,8 @@ impl Coordinator {
             cx.stats.add("forwards_total", 1);
         }
         running.wake_us = now_us + patience_us / 2;
-        let ticket = Lease { ends_us, is_exclusive: running.is_sole() || running.lease.is_exclusive }.ticket(sequence);
-        let ticket = with_place(ticket, expected_place(cx, running, to));
+        let lease = Lease { ends_us, is_exclusive: running.is_sole() || running.lease.is_exclusive };
+        let ticket = with_place(lease.ticket(sequence_of(cx.options, sequence)), expected_place(cx, running, to));
         if way.is_relayed() {
             send_relayed(cx, running, (way, ticket), ends_us, None);
         } else {

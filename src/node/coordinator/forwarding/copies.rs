@@ -9,6 +9,7 @@ use crate::node::coordinator::confirm::voucher::is_small;
 use crate::node::coordinator::request::InFlightRequest;
 use crate::node::coordinator::{Attachment, Coordinator, Origin, RequestContext, push_answer};
 use crate::node::effects::Effects;
+use crate::node::io::ShardOptions;
 use crate::node::lane::DISK_LOW;
 use crate::storage::StoreError;
 use crate::wire::forwarding::{ForwardingBody, Relayed};
@@ -23,6 +24,14 @@ const REPLIES_MAX: usize = 1_024;
 const ENCODED_BYTES_MAX: usize = 4 << 10;
 
 type ForwardId = (NodeId, Ticket, Option<OpId>);
+
+/// Returns the sequence number that a forwarded request carries in the low bits of its ticket, in place of the lane's own `ticket`.
+///
+/// A time takes the bits that name the lane. One lane of the receiver can serve several lanes of the sender, and would take
+/// the request of one for a copy of another's. The lowest bits therefore name the lane here.
+pub(in crate::node::coordinator) fn sequence_of(options: &ShardOptions, ticket: Ticket) -> Ticket {
+    ticket.wrapping_mul(u64::from(options.lanes).next_power_of_two()) | u64::from(options.lane)
+}
 
 #[derive(Default)]
 struct Recent {
@@ -172,5 +181,29 @@ impl Coordinator {
         }
         replies.into_iter().for_each(|(way, reply)| way.send(out, reply));
         self.forwards.relays.retain(|_, (_, deadline_us)| *deadline_us > self.batch_us);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::lease::Lease;
+    use super::*;
+    use crate::node::coordinator::expiry;
+
+    #[test]
+    fn no_two_lanes_forward_under_one_ticket() {
+        let lease = Lease { ends_us: 5_000_000, is_exclusive: true };
+        for lanes in [1, 2, 3, 64] {
+            let mut tickets = BTreeSet::new();
+            for lane in 0..lanes {
+                let options = ShardOptions { lane, lanes, ..ShardOptions::new(NodeId(1)) };
+                // All lanes count from the same number, and their sequence numbers wrap around.
+                for own in ((1 << 32) - 100..(1 << 32) + 100).map(|count| Ticket::from(lane) << 48 | count) {
+                    let sequence = sequence_of(&options, own);
+                    let is_new = tickets.insert(lease.ticket(sequence)) && tickets.insert(expiry::ticket(sequence, 7));
+                    assert!(is_new, "lane {lane} of {lanes}, ticket {own}");
+                }
+            }
+        }
     }
 }
