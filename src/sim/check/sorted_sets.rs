@@ -259,11 +259,12 @@ fn returns_what_it_took(world: &World, pops: &[&Call], add: &Call, member: &Byte
         let is_before = other.request.key == pop.request.key && other.begun_us < pop.ended_us;
         is_before && members.iter().any(|(name, _)| name == member)
     };
+    let is_empty_retry = pop.tries > 1 && returned.is_empty();
     if world.ghost.is_single(add.op_id())
         && returned.iter().all(|(name, _)| name != member)
         && !may_drop_element(world, pop)
         && !world.exempts(Exemption::WrongClock, pop, world.clock_error_ms(first.at_us) > 0)
-        && !world.exempts(Exemption::PoppedTwice, pop, returned.is_empty() && pops.iter().any(has_returned))
+        && !world.exempts(Exemption::PoppedTwice, pop, is_empty_retry && pops.iter().any(has_returned))
     {
         return Err(format!("{pop:?} has removed {member:?} without returning it"));
     }
