@@ -20,6 +20,7 @@ use crate::api::resp::pubsub;
 use crate::data::choices::Choices;
 use crate::data::consistency::{Level, Receipt};
 use crate::data::op::{Key, Op, Outcome, Request, RequestError, Response};
+use crate::data::terms::Terms;
 use crate::host::clock::mono_us;
 use crate::host::runtime;
 use crate::node::coordinator::unit::lock_set::TIMEOUTS_MAX;
@@ -32,6 +33,14 @@ use crate::wire::unit::{Action, LockId};
 
 /// The most bytes of keys and values in the commands of one bundle.
 const COMMANDS_BYTES_MAX: usize = 256 << 10;
+
+/// The options of a bundle's request.
+#[derive(Clone, Copy)]
+pub(super) struct BundleTerms {
+    pub options: RequestOptions,
+    /// The level for which the bundle's writes may settle.
+    pub fallback: Option<Level>,
+}
 
 /// The verdict on a bundle, or the error that leaves its outcome unknown.
 type Sent = (Result<Verdict, RequestError>, Receipt);
@@ -76,9 +85,15 @@ impl Runner {
             && !(op.is_read() && paged_read::is_whole(op));
         let may_run = self.backend.has(Capability::Bundles)
             && !has_policy(&self.backend, key)
-            && step.keeps_level(&self.backend, key)
+            && step.levels(&self.backend).0 == step.terms.consistency
             && key.bytes.len() + op.payload_bytes() <= COMMANDS_BYTES_MAX;
         (is_plain && is_confirmed && is_single && may_run).then_some((key, op))
+    }
+
+    /// Returns the options of the bundle that begins with the next command.
+    pub(super) fn next_terms(&self, remaining: &Remaining) -> BundleTerms {
+        let (_, step) = &remaining.steps[0];
+        BundleTerms { options: step.terms, fallback: step.levels(&self.backend).1 }
     }
 
     /// Returns the next commands, as far as they may share a bundle. No write follows a read of the same `dispensable` key,
@@ -90,7 +105,7 @@ impl Runner {
             let is_planned = self.refresh(&mut step.work).is_ok();
             let Some((key, op)) = self.bundled(step).filter(|_| is_planned) else { break };
             let lock_id = self.locks.as_ref().and_then(|locks| locks.route.lock_id(key));
-            let own = (slot(&key.bytes), lock_id, step.terms.consistency, step.terms.timeout_us);
+            let own = (slot(&key.bytes), lock_id, step.levels(&self.backend), step.terms.timeout_us);
             bytes += key.bytes.len() + op.payload_bytes();
             let reads_key = |earlier: &Command| earlier.key == *key && earlier.op.is_read();
             if *common.get_or_insert(own) != own
@@ -111,13 +126,16 @@ impl Runner {
         commands
     }
 
-    pub(super) async fn send_bundle(&self, turn: Turn, work: bundle::Work, terms: RequestOptions) -> Sent {
+    pub(super) async fn send_bundle(&self, turn: Turn, work: bundle::Work, terms: BundleTerms) -> Sent {
         let declined = Ok(Verdict::Declined(Decline::NotNow));
-        let Some(key) = work.keys().next().cloned() else { return (declined, Receipt::default()) };
-        let mut request = action_request(key, Action::Bundle(Box::new(Bundle { turn, work })), terms);
+        let Some((key, node)) = work.keys().next().cloned().zip(self.backend.member()) else {
+            return (declined, Receipt::default());
+        };
+        let mut request = action_request(key, Action::Bundle(Box::new(Bundle { turn, work })), terms.options);
         (request.op_id, request.fresh, request.remember) =
             ((!request.op.is_read()).then(|| self.backend.op_id()), true, false);
-        let Response { result, receipt } = self.backend.submit(request, &Arc::default()).await;
+        let terms = Terms { fallback: terms.fallback, ..Terms::default() };
+        let (Response { result, receipt }, _) = node.submit_terms(request, terms, &Arc::default()).await;
         let verdict = match result {
             Ok(reply) => Verdict::of(&reply).ok_or_else(|| RequestError::Protocol("a bundle got no verdict".into())),
             Err(error) if error.outcome() == Outcome::Unknown => Err(error),
@@ -177,7 +195,8 @@ impl Runner {
                 next = Box::pin(self.probe(&commands[0].key, terms)).await;
                 continue;
             }
-            let sent = self.send_bundle(turn, bundle::Work::Commands(commands.clone()), terms).await;
+            let work = bundle::Work::Commands(commands.clone());
+            let sent = self.send_bundle(turn, work, self.next_terms(remaining)).await;
             match &sent.0 {
                 Ok(Verdict::Declined(reason)) => {
                     next = self.next_turn(*reason, &commands[0].key, terms, began_us).await;
@@ -215,7 +234,7 @@ impl Runner {
                 _ => {}
             }
             let work = bundle::Work::Commands(commands.clone());
-            match self.send_bundle(Turn::Held { lock_id, stamp }, work, terms).await {
+            match self.send_bundle(Turn::Held { lock_id, stamp }, work, self.next_terms(remaining)).await {
                 // The transaction ahead may be waiting for a stamp that was lost.
                 (Ok(Verdict::Declined(Decline::Queued)), _) => announces = true,
                 (Ok(Verdict::Declined(_)), _) => {
@@ -282,10 +301,10 @@ impl Runner {
             let may_repeat = failed.is_none() && response.result.is_err();
             let locks = self.locks.as_ref().filter(|locks| may_repeat && locks.route.is_dispensable(&key));
             if let Some(locks) = locks.map(|locks| locks.route.clone()) {
-                let terms = remaining.steps[0].1.terms;
+                let BundleTerms { options: terms, fallback } = self.next_terms(remaining);
                 let request = Request { op_id, ..execute::request(&self.backend, key.clone(), op, &terms, 0) };
-                let routed =
-                    self.routed(Guarantees { own: Choices::exactly(terms.consistency), ..Guarantees::default() });
+                let own = Choices { fallback: fallback.into(), ..Choices::exactly(terms.consistency) };
+                let routed = self.routed(Guarantees { own, ..Guarantees::default() });
                 response = Box::pin(routed.repeat(&locks, request, response, sent_us, &Arc::default())).await;
                 is_redone = is_write && response.result.is_ok() && !response.receipt.duplicate;
             }

@@ -7,6 +7,7 @@ use std::mem::take;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
+use super::bundle::BundleTerms;
 use super::interpreter::ScriptResult;
 use super::order::common_slot;
 use super::publishing::ignores_receivers;
@@ -72,10 +73,10 @@ impl Runner {
         &mut self,
         invocation: &mut Invocation,
         source: &Bytes,
-        terms: RequestOptions,
+        bundle_terms: BundleTerms,
         (venue, mut turn): (Venue, Turn),
     ) -> Result<Answer, Decline> {
-        let is_read_only = invocation.is_read_only;
+        let (is_read_only, terms) = (invocation.is_read_only, bundle_terms.options);
         let mut call = ScriptCall {
             source: invocation.is_new.then(|| source.clone()),
             keys: Vec::new(),
@@ -98,7 +99,7 @@ impl Runner {
             let encoded = codec::encode(&(invocation.id, &call, venue));
             (invocation.keys, invocation.arguments) = (take(&mut call.keys), take(&mut call.arguments));
             let work = Work::Script { declared: invocation.declared.clone(), is_read_only, call: encoded };
-            let (verdict, receipt) = self.send_bundle(turn, work, terms).await;
+            let (verdict, receipt) = self.send_bundle(turn, work, bundle_terms).await;
             let cause = match verdict {
                 Ok(Verdict::Declined(Decline::NoSource)) if call.source.is_none() => {
                     call.source = Some(source.clone());
@@ -130,7 +131,7 @@ impl Runner {
         invocation: &Invocation,
         source: &Bytes,
         guarantees: &Guarantees,
-    ) -> Option<RequestOptions> {
+    ) -> Option<BundleTerms> {
         let parts = invocation.keys.iter().chain(&invocation.arguments).chain([source]);
         let fits = self.backend.has(Capability::Bundles)
             && guarantees.promise().is_none()
@@ -145,10 +146,11 @@ impl Runner {
         let keeps_zone = consistency.stays_in_zone()
             || ![consistency.read, consistency.write].contains(&Level::LocalQuorum)
             || view.zone_of(owner) == view.zone_of(self.backend.me());
-        let is_plain = terms.fallback.is_none() && terms.max_age_ms.is_none();
         // The owner would decline the bundle, because it could not confirm its copy.
         let may_confirm = !view.is_changing() && (consistency.read != Level::Count(1) || view.owner_count() == 1);
-        (keeps_zone && is_plain && may_confirm).then_some(RequestOptions { consistency, ..invocation.terms })
+        let options = RequestOptions { consistency, ..invocation.terms };
+        (keeps_zone && terms.max_age_ms.is_none() && may_confirm)
+            .then_some(BundleTerms { options, fallback: terms.fallback })
     }
 
     /// Returns the reply of a script that has run to its end. With a `failure`, a write has not met its level.

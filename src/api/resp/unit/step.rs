@@ -20,6 +20,7 @@ use crate::api::resp::pubsub;
 use crate::api::resp::scripts::CacheCommand;
 use crate::api::resp::session::{Client, Server, Session};
 use crate::api::resp::task::Task;
+use crate::data::consistency::{Consistency, Level};
 use crate::data::id::Namespace;
 use crate::data::op::{Key, Op, Request};
 use crate::data::terms::Terms;
@@ -172,11 +173,12 @@ impl ReadyCommand {
         }
     }
 
-    /// Returns true if the command's requests on `key` run at the level in its `terms`, and at no other.
-    pub fn keeps_level(&self, backend: &DynBackend, key: &Key) -> bool {
+    /// Returns the consistency and the fallback level of the command's request on its first key.
+    pub fn levels(&self, backend: &DynBackend) -> (Consistency, Option<Level>) {
         let (asked, own) = (self.terms.consistency, self.guarantees.own);
         let is_open = |node: &&dyn Member| node.has_policies() || node.fallback().or(own.fallback.value()).is_some();
-        backend.member().filter(is_open).is_none_or(|node| node.levels_of(key, asked, own) == (asked, None))
+        let open = backend.member().filter(is_open).zip(self.keys.first());
+        open.map_or((asked, None), |(node, key)| node.levels_of(key, asked, own))
     }
 
     /// Returns the isolation that the command needs, unless a transaction provides one.

@@ -52,7 +52,7 @@ impl Runner {
             return Ok(false);
         }
         commands.iter_mut().for_each(|command| command.releases = true);
-        let (work, bundle_terms) = (bundle::Work::Commands(commands.clone()), remaining.steps[0].1.terms);
+        let (work, bundle_terms) = (bundle::Work::Commands(commands.clone()), self.next_terms(remaining));
         let sent = self.send_bundle(Turn::Free { probe: None }, work, bundle_terms).await;
         // The unit that has the bundle's key may be waiting for one of these locks, so the bundle is not sent again.
         if matches!(sent.0, Ok(Verdict::Declined(_))) {

@@ -241,6 +241,10 @@ impl Trial<'_> {
         let mut running = InFlightRequest::new(cx, arrival, request, (decoded, Some(action)), needs);
         (running.deadline_us, running.abandoned_us) = (bundle.deadline_us, bundle.abandoned_us);
         running.lease = bundle.lease;
+        // A bundle that has already settled for its fallback level has that level in its request.
+        if bundle.may_fall_back() {
+            running.lower_level = bundle.lower_level;
+        }
         (running.confirmation, running.skips_key_lock) = (bundle.confirmation.clone(), true);
         (running.unit.part, running.unit.before_lock) = (Part::Tried, Some(self.savepoint.last_dot));
         running.unit.is_sent_once = bundle.bundle().is_some_and(|bundle| !bundle.may_be_repeated());

@@ -252,6 +252,11 @@ impl Cluster {
         output
     }
 
+    /// Loses the messages of the node `at`, from its next batch that replicates on. The node still answers its clients.
+    pub fn mute_at_next_write(&mut self, at: usize) {
+        self.nodes[at].health = Health::Dying { writes_arrive: false };
+    }
+
     /// Returns the output for `input`, which may have to get past a dead owner.
     pub fn exchange_slowly(&mut self, input: &str) -> String {
         let mut connection = self.connect();

@@ -93,3 +93,30 @@ fn a_script_that_has_waited_for_a_long_one_is_still_one_bundle() {
     cluster.rest(100_000);
     assert_eq!((has_ended, &read(&mut short)[..]), (true, ":1\r\n"));
 }
+
+#[test]
+fn a_script_or_transaction_with_a_fallback_level_is_one_bundle() {
+    let mut cluster = Cluster::start();
+    let (key, mut connections) = (cluster.key_at(0), [cluster.connect()]);
+    requests_to_fill(&mut cluster, &key);
+    let script = array(&["TW.WITH", "FALLBACK", "one", "--", "EVAL", FILL, "1", &key, "20"]);
+    let transaction = encode(&format!("TW.WITH FALLBACK one -- MULTI\nHSET {key} a 1\nHINCRBY {key} a 1\nEXEC"));
+    for (input, ending) in [(script, ":1\r\n"), (transaction, "*2\r\n:1\r\n:2\r\n")] {
+        let (outputs, counts) = cluster.exchange(&mut connections, &[input]);
+        assert!(outputs[0].ends_with(ending), "{outputs:?}");
+        assert_eq!(counts.requests, 1, "{outputs:?}");
+    }
+}
+
+#[test]
+fn a_bundle_settles_for_its_fallback_level_if_the_other_owners_miss_its_writes() {
+    for (options, ending) in [("", "happened)\r\n"), ("FALLBACK one ", ":1\r\n")] {
+        let mut cluster = Cluster::start();
+        let key = cluster.key_at(0);
+        requests_to_fill(&mut cluster, &key);
+        cluster.mute_at_next_write(0);
+        let output =
+            cluster.exchange_slowly(&encode(&format!("TW.WITH {options}WRITE quorum -- MULTI\nHSET {key} a 1\nEXEC")));
+        assert!(output.ends_with(ending), "{options}: {output}");
+    }
+}
