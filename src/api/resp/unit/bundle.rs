@@ -33,6 +33,8 @@ use crate::wire::unit::{Action, LockId};
 
 /// The most bytes of keys and values in the commands of one bundle.
 const COMMANDS_BYTES_MAX: usize = 256 << 10;
+/// An unfit bundle of at most this many commands is not split. One of its commands is probably unfit by itself.
+const UNSPLIT_MAX: usize = 16;
 
 /// The options of a bundle's request.
 #[derive(Clone, Copy)]
@@ -56,11 +58,20 @@ pub(super) struct Remaining {
     pub stamp: Option<u64>,
     /// The commands with a lower index are sent one by one.
     bundled_from: usize,
+    /// The most commands in the next bundle. Each bundle that exceeds its owner's limits halves the number.
+    commands_max: usize,
 }
 
 impl Remaining {
     pub fn new(steps: Vec<(usize, ReadyCommand)>) -> Self {
-        Self { steps: steps.into(), answers: VecDeque::new(), published: Vec::new(), stamp: None, bundled_from: 0 }
+        Self {
+            steps: steps.into(),
+            answers: VecDeque::new(),
+            published: Vec::new(),
+            stamp: None,
+            bundled_from: 0,
+            commands_max: COMMANDS_MAX,
+        }
     }
 }
 
@@ -101,7 +112,7 @@ impl Runner {
     pub(super) fn next_commands(&self, remaining: &mut Remaining, dispensable: &[Key]) -> Vec<Command> {
         let (mut commands, budget) = (Vec::<Command>::new(), self.command_budget());
         let (mut common, mut has_read, mut bytes) = (None, false, 0);
-        for (_, step) in remaining.steps.iter_mut().take(COMMANDS_MAX) {
+        for (_, step) in remaining.steps.iter_mut().take(remaining.commands_max) {
             let is_planned = self.refresh(&mut step.work).is_ok();
             let Some((key, op)) = self.bundled(step).filter(|_| is_planned) else { break };
             let lock_id = self.locks.as_ref().and_then(|locks| locks.route.lock_id(key));
@@ -237,6 +248,9 @@ impl Runner {
             match self.send_bundle(Turn::Held { lock_id, stamp }, work, self.next_terms(remaining)).await {
                 // The transaction ahead may be waiting for a stamp that was lost.
                 (Ok(Verdict::Declined(Decline::Queued)), _) => announces = true,
+                (Ok(Verdict::Declined(Decline::Unfit)), _) if commands.len() > UNSPLIT_MAX => {
+                    remaining.commands_max = commands.len().div_ceil(2);
+                }
                 (Ok(Verdict::Declined(_)), _) => {
                     remaining.bundled_from = at + commands.len();
                     return Ok(());

@@ -266,7 +266,7 @@ impl Cluster {
         read(&mut connection)
     }
 
-    fn take_counts(&mut self) -> Counts {
+    pub fn take_counts(&mut self) -> Counts {
         let reads = self.nodes.iter().map(|node| node.store.reads.take()).sum();
         Counts { reads, allocations: self.allocations.take(), ..std::mem::take(&mut self.counts) }
     }

@@ -285,3 +285,15 @@ fn a_job_stays_in_its_queue_if_the_owner_dies_while_a_script_takes_it() {
         assert_eq!(cluster.exchange_slowly(&encode(&format!("LRANGE {queue} 0 -1"))), encode("job next"), "{script}");
     }
 }
+
+#[test]
+fn a_long_transaction_on_one_key_takes_a_request_per_batch() {
+    let mut cluster = Cluster::start();
+    let key = cluster.key_at(0);
+    let commands = vec![format!("XADD {key} * kind click"); 500].join("\n");
+    cluster.take_counts();
+    let output = cluster.exchange_slowly(&encode(&format!("MULTI\n{commands}\nEXEC\nXLEN {key}")));
+    assert!(output.ends_with(":500\r\n"), "{output}");
+    let requests = cluster.take_counts().requests;
+    assert!(requests <= 25, "{requests} requests");
+}
