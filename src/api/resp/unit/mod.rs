@@ -14,6 +14,7 @@ mod confinement;
 mod exec;
 mod interpreter;
 mod locks;
+mod one_step;
 mod order;
 mod publishing;
 mod remote;
@@ -221,8 +222,13 @@ impl Runner {
             step.isolation().filter(|own| !self.is_serial() && (!has_locks || matches!(own, Isolation::Serial(_))));
         let ReadyCommand { mut work, terms, guarantees, keys, order, .. } = step;
         self.refresh(&mut work)?;
+        if let Work::Isolated(.., Some(call)) = &mut work
+            && let Some(answer) = Box::pin(self.run_in_one_step(call, &guarantees)).await
+        {
+            return answer;
+        }
         let reply = match work {
-            Work::Plan(plan) | Work::Timed(plan, ..) | Work::Isolated(plan, _) => match isolation {
+            Work::Plan(plan) | Work::Timed(plan, ..) | Work::Isolated(plan, ..) => match isolation {
                 Some(isolation) => self.isolated(plan, isolation, terms, guarantees).await,
                 None => self.plan(plan, terms, guarantees).await.0,
             },

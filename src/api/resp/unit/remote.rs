@@ -12,7 +12,7 @@ use super::interpreter::ScriptResult;
 use super::order::common_slot;
 use super::publishing::ignores_receivers;
 use super::runner::Runner;
-use super::script::{Invocation, own_reply};
+use super::script::{Invocation, Origin, own_reply};
 use crate::api::backend::{Backend, Capabilities};
 use crate::api::resp::guarantees::Guarantees;
 use crate::api::resp::plan::RequestOptions;
@@ -56,7 +56,8 @@ impl Runner {
                 Ok(answer) => return Some(answer),
                 // Single calls would hold the keys for so long that the next scripts would wait in vain too.
                 Err(Decline::Queued) if locks.is_none() => is_queued = true,
-                Err(Decline::Unfit) => {
+                // The next command on other keys of the slot may well be short.
+                Err(Decline::Unfit) if invocation.origin == Origin::Eval => {
                     let scripts = &self.server.scripts;
                     let may_fit = venue == Venue::Lane && ignores_receivers(source, &scripts.brief_meter(u64::MAX));
                     venue = if may_fit { Venue::LaneUnderLocks } else { Venue::Thread };
@@ -76,7 +77,7 @@ impl Runner {
         bundle_terms: BundleTerms,
         (venue, mut turn): (Venue, Turn),
     ) -> Result<Answer, Decline> {
-        let (is_read_only, terms) = (invocation.is_read_only, bundle_terms.options);
+        let (is_read_only, origin, terms) = (invocation.is_read_only, invocation.origin, bundle_terms.options);
         let mut call = ScriptCall {
             source: invocation.is_new.then(|| source.clone()),
             keys: Vec::new(),
@@ -111,13 +112,13 @@ impl Runner {
                     continue;
                 }
                 Ok(Verdict::Script { reply, failure }) => match codec::decode(&reply, reply.len()).ok() {
-                    Some(result) => return Ok(self.finish_script(result, failure, receipt, terms).await),
+                    Some(result) => return Ok(self.finish_script((origin, result), failure, receipt, terms).await),
                     None => malformed(),
                 },
                 Ok(Verdict::Results(_)) => malformed(),
                 Err(error) => match ErrorReply::from(error) {
                     cause if is_read_only || cause.applied == Applied::No => cause,
-                    cause => in_doubt(cause.cause()),
+                    cause => origin.interrupted(cause),
                 },
             };
             self.keep_receipt(receipt, 1, cause.applied != Applied::No);
@@ -156,7 +157,7 @@ impl Runner {
     /// Returns the reply of a script that has run to its end. With a `failure`, a write has not met its level.
     async fn finish_script(
         &mut self,
-        result: ScriptResult,
+        (origin, result): (Origin, ScriptResult),
         failure: Option<RequestError>,
         receipt: Receipt,
         terms: RequestOptions,
@@ -169,7 +170,7 @@ impl Runner {
             node.wakeups().record_writes(&filled, mono_us());
         }
         if let Some(error) = failure {
-            return Err(in_doubt(ErrorReply::from(error).cause()));
+            return Err(origin.interrupted(error.into()));
         }
         if !messages.is_empty() {
             Box::pin(self.publish_held(messages, terms)).await.map_err(|error| in_doubt(error.cause()))?;
@@ -186,6 +187,13 @@ impl Runner {
         }
         join_all(replies).await;
         Ok(())
+    }
+}
+
+impl Origin {
+    /// Returns the client's error for a bundle whose outcome `cause` has left unknown.
+    fn interrupted(self, cause: ErrorReply) -> ErrorReply {
+        if self == Self::Command { cause } else { in_doubt(cause.cause()) }
     }
 }
 

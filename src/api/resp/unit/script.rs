@@ -48,6 +48,17 @@ const TOO_MANY_MESSAGES: &str = "there is no memory to hold the script's message
 /// The approximate memory of a held message, without its channel and payload.
 const HELD_MESSAGE_BYTES: usize = 512;
 
+/// The request that a call of a script serves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// A client's `EVAL` outside a transaction, which may run at the owner of its keys.
+    Eval,
+    /// A command on several keys (`one_step`).
+    Command,
+    /// A transaction or a bundle, which has already chosen where the script runs.
+    Unit,
+}
+
 /// One call of a script.
 pub(super) struct Invocation {
     pub id: ScriptId,
@@ -55,8 +66,7 @@ pub(super) struct Invocation {
     source: Option<Bytes>,
     /// True if this call added the script to this node's cache, so it must also go to the shared cache (see `scripts`).
     pub is_new: bool,
-    /// True if the script may run at the owner of its keys, because it comes from a client and is not in a transaction.
-    pub may_move: bool,
+    pub origin: Origin,
     /// The distinct declared keys, sorted.
     pub declared: Vec<Key>,
     /// The namespace of all keys of the script, even if the connection selects another meanwhile.
@@ -86,20 +96,32 @@ impl Invocation {
         let id = source.as_deref().map(lua::digest).or_else(|| parse_id(&arguments[1])).ok_or(NO_SCRIPT)?;
         // The script is cached now, because the next command of the pipeline may call it by its digest.
         let is_new = source.as_ref().is_some_and(|source| server.scripts.cache().insert(id, source));
-        Ok(Self {
+        let inputs = (keys, &arguments[3 + keys.len()..]);
+        Ok(Self { source, is_new, is_read_only: name.ends_with("_ro"), ..Self::of(id, inputs, terms, session, server) })
+    }
+
+    /// Prepares a call of a cached script with these values of `KEYS` and `ARGV`.
+    pub fn of(
+        id: ScriptId,
+        (keys, arguments): (&[Bytes], &[Bytes]),
+        terms: RequestOptions,
+        session: &Session,
+        server: &Server,
+    ) -> Self {
+        Self {
             id,
-            source,
-            is_new,
-            may_move: false,
+            source: None,
+            is_new: false,
+            origin: Origin::Unit,
             is_undecided: keys.is_empty(),
             declared: distinct(keys, session.client.namespace()),
             namespace: session.client.namespace(),
             keys: keys.to_vec(),
-            arguments: arguments[3 + keys.len()..].to_vec(),
-            is_read_only: name.ends_with("_ro"),
+            arguments: arguments.to_vec(),
+            is_read_only: false,
             terms,
             session: session_for(session.client.clone(), terms, server),
-        })
+        }
     }
 
     /// Prepares a call that has arrived in a bundle for `client`.
@@ -110,7 +132,7 @@ impl Invocation {
             id,
             source,
             is_new: false,
-            may_move: false,
+            origin: Origin::Unit,
             is_undecided: false,
             declared: distinct(&keys, namespace),
             namespace,
@@ -217,7 +239,7 @@ impl Runner {
         // A restart or a network partition can hide a loaded script, so a serial transaction must not commit without it.
         let source = source.ok_or_else(|| self.interrupt(&Progress::default(), NO_SCRIPT.into()))?;
         invocation.is_read_only |= declares_no_writes(&source);
-        let may_move = invocation.may_move && matches!(isolation, Some(Isolation::Locks(_)));
+        let may_move = invocation.origin == Origin::Eval && matches!(isolation, Some(Isolation::Locks(_)));
         let moved = if may_move { self.run_at_owner(&mut invocation, &source, &guarantees).await } else { None };
         // An owner declines a script that does not compile, and the run here then drops it from this node's cache.
         let reply = match moved {

@@ -34,8 +34,9 @@ pub(super) enum Work {
     Timed(Plan, Box<Resolved>, u64),
     /// A key scan, and the keys that it covers.
     Scan(Plan, Scope),
-    /// A command of several requests, such as `RENAME` or `LMOVE`, and the keys whose locks it holds.
-    Isolated(Plan, Vec<Key>),
+    /// A command of several requests, such as `RENAME` or `LMOVE`, and the keys whose locks it holds. If it comes with a script, it
+    /// tries that first.
+    Isolated(Plan, Vec<Key>, Option<Box<Invocation>>),
     /// A `PUBLISH`, `SPUBLISH` or `PUBSUB`, which waits for the other members.
     Publish(pubsub::request::Request),
     Script(Box<Invocation>),
@@ -79,7 +80,7 @@ impl ReadyCommand {
             Task::Plan(plan) | Task::Blocking(_, plan) if resolved.command.has(ISOLATED) => {
                 match keys_to_lock(resolved, &keys, namespace, backend) {
                     held if held.is_empty() => Work::Plan(plan),
-                    held => Work::Isolated(plan, held),
+                    held => Work::Isolated(plan, held, None),
                 }
             }
             Task::Plan(plan @ Plan::One(..)) if counts_from_now(resolved) => {
@@ -186,7 +187,7 @@ impl ReadyCommand {
         match &self.work {
             _ if self.order == Order::Serial => Some(Isolation::of(&self.keys, true, &self.guarantees)),
             Work::Script(_) => Some(Isolation::Locks(self.keys.clone())),
-            Work::Isolated(_, held) => Some(Isolation::Locks(held.clone())),
+            Work::Isolated(_, held, _) => Some(Isolation::Locks(held.clone())),
             _ => None,
         }
     }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::confinement::may_compute_keys;
 use super::exec::Exec;
 use super::order::Order;
+use super::script::Origin;
 use super::step::{ReadyCommand, Work, guarantees_of, may_have_guarantees};
 use super::{Body, Unit};
 use crate::api::backend::{Backend, has_bug};
@@ -266,7 +267,7 @@ impl Transaction {
 /// Returns the plan of a command that computes its writes from a separate read.
 fn computed_plan(step: &ReadyCommand) -> Option<&Plan> {
     match &step.work {
-        Work::Plan(plan) | Work::Isolated(plan, _) if computes_writes(plan) => Some(plan),
+        Work::Plan(plan) | Work::Isolated(plan, ..) if computes_writes(plan) => Some(plan),
         _ => None,
     }
 }
@@ -311,9 +312,12 @@ pub(in crate::api::resp) fn single(
         step.follow_watches(&session.client, backend);
     }
     step.decide_order(backend)?;
+    let is_movable = step.order == Order::Eventual && matches!(step.work, Work::Isolated(..));
+    let call = if is_movable { step.as_script(resolved.arguments(), session, server) } else { None };
     match step.work {
+        Work::Isolated(.., ref mut script) => *script = call,
         Work::Plan(Plan::Now(reply)) if returned_token.is_none() => return Ok(Dispatched::Reply(reply)),
-        Work::Script(ref mut invocation) => invocation.may_move = true,
+        Work::Script(ref mut invocation) => invocation.origin = Origin::Eval,
         Work::Watch => session.client.state.guarantees.start_watching().add(&step.keys)?,
         _ => {}
     }

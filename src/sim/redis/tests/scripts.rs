@@ -110,7 +110,7 @@ fn a_script_or_transaction_with_a_fallback_level_is_one_bundle() {
 
 #[test]
 fn a_bundle_settles_for_its_fallback_level_if_the_other_owners_miss_its_writes() {
-    for (options, ending) in [("", "happened)\r\n"), ("FALLBACK one ", ":1\r\n")] {
+    for (options, ending) in [("", "with the same TW.ID)\r\n"), ("FALLBACK one ", ":1\r\n")] {
         let mut cluster = Cluster::start();
         let key = cluster.key_at(0);
         requests_to_fill(&mut cluster, &key);
@@ -118,5 +118,38 @@ fn a_bundle_settles_for_its_fallback_level_if_the_other_owners_miss_its_writes()
         let output =
             cluster.exchange_slowly(&encode(&format!("TW.WITH {options}WRITE quorum -- MULTI\nHSET {key} a 1\nEXEC")));
         assert!(output.ends_with(ending), "{options}: {output}");
+    }
+}
+
+#[test]
+fn a_command_on_two_keys_of_one_slot_is_one_bundle() {
+    let mut cluster = Cluster::start();
+    let (key, mut connections) = (cluster.key_at(0), [cluster.connect()]);
+    let wrong_type = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
+    for (number, (fill, command, reply, read, content)) in [
+        ("SET @a 1\nSET @b 2", "RENAME @a @b", "+OK\r\n", "GET @b", bulk("1")),
+        ("SADD @a x y\nSADD @b x z", "RENAME @a @b", "+OK\r\n", "SMEMBERS @b", encode("x y")),
+        ("HSET @a f 1\nRPUSH @b x", "RENAME @a @b", "+OK\r\n", "HGETALL @b", encode("f 1")),
+        ("ZADD @a 1 x\nZADD @b 2 y", "RENAME @a @b", "+OK\r\n", "ZRANGE @b 0 -1", encode("x")),
+        ("RPUSH @a x y\nRPUSH @b z", "RENAME @a @b", "+OK\r\n", "LRANGE @b 0 -1", encode("x y")),
+        ("XADD @a 1-1 f v\nXADD @b 2-1 f v\nXADD @b 3-1 f v", "RENAME @a @b", "+OK\r\n", "XLEN @b", ":1\r\n".into()),
+        ("SET @b 2", "RENAME @a @b", "-ERR no such key\r\n", "GET @b", bulk("2")),
+        ("SET @a 1\nSET @b 2", "RENAMENX @a @b", ":0\r\n", "GET @b", bulk("2")),
+        ("RPUSH @a x y", "LMOVE @a @b RIGHT LEFT", "$1\r\ny\r\n", "LRANGE @b 0 -1", encode("y")),
+        ("RPUSH @b z", "RPOPLPUSH @a @b", "$-1\r\n", "LRANGE @b 0 -1", encode("z")),
+        ("RPUSH @a x\nSET @b 2", "RPOPLPUSH @a @b", wrong_type, "LRANGE @a 0 -1", encode("x")),
+        ("ZADD @a 1 x\nZADD @b 2 y", "ZUNIONSTORE @b 1 @a", ":1\r\n", "ZRANGE @b 0 -1", encode("x")),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let mut send = |lines: &str| {
+            let input = encode(&lines.replace('@', &format!("{{{key}}}{number}")));
+            let (mut outputs, counts) = cluster.exchange(&mut connections, &[input]);
+            (outputs.remove(0), counts.requests)
+        };
+        send(fill);
+        assert_eq!(send(command), (reply.to_owned(), 1), "{command} after {fill}");
+        assert_eq!(send(read).0, content, "{command} after {fill}");
     }
 }
