@@ -56,6 +56,7 @@ mod policies;
 mod recovery;
 mod resize;
 mod secrets;
+mod serial_order;
 mod serial_restarts;
 mod small_disks;
 mod sole_member;

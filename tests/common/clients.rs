@@ -91,7 +91,13 @@ impl Resp {
 
     /// Sends a command, and returns the strings and numbers in its reply, without the nesting.
     pub async fn flat(&mut self, line: &str) -> Vec<String> {
-        let (mut next, mut left, mut items) = (self.line(line).await, 0, Vec::new());
+        self.send(&encode(&Vec::from_iter(line.split(' ')))).await;
+        self.flat_reply().await
+    }
+
+    /// Reads one reply, and returns its strings and numbers without the nesting.
+    pub async fn flat_reply(&mut self) -> Vec<String> {
+        let (mut next, mut left, mut items) = (self.reply().await, 0, Vec::new());
         loop {
             match next.strip_prefix('*').and_then(|count| count.parse::<usize>().ok()) {
                 Some(count) => left += count,

@@ -44,7 +44,7 @@ fn new_seeds_of_every_aim_pass() {
         let paths: &[&str] = match aim {
             Aim::Serial => &["sim_serial_answers", "sim_leaders_ambushed", "units_total", "duplicates_total"],
             Aim::SerialMoves => &["sim_serial_answers", "sim_phase_switch"],
-            Aim::Turns => &["sim_unit_visits", "sim_watches_checked", "sim_scripts_in_lanes"],
+            Aim::Turns => &["sim_unit_visits", "sim_watches_checked", "sim_scripts_in_lanes", "sim_rounds_ordered"],
             Aim::Staleness => &["sim_aged_answers"],
             Aim::Sessions => &["sim_session_answers", "sim_sessions_refused"],
             Aim::Fallbacks => &["level_fallbacks_total"],

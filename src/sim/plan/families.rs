@@ -3,6 +3,7 @@
 use super::{Fault, Kind, NetworkConditions, Plan};
 use crate::sim::load::KINDS;
 use crate::sim::random::Random;
+use crate::sim::redis::ORDER;
 use crate::sim::typed_load;
 
 impl Plan {
@@ -210,19 +211,20 @@ impl Plan {
         ];
         let delay_max_us = *draw.pick(&[600, 5_000]);
         let aimed = Self { kinds: *draw.pick(&[&b"q"[..], b"qnn"]), ..self.aimed(draw, delay_max_us, &kinds) };
-        if draw.chance(650_000) {
-            return aimed;
-        }
-        // A healthy cluster, in which units must be exact. The run is short and busy. New nodes confirm no copy
-        // during their first second, so it needs a further one.
-        Self {
-            faults: Vec::new(),
-            weather: NetworkConditions { delay_max_us, ..NetworkConditions::FAIR },
-            hurt_us: 2_000_000,
-            rest_us: 2_000,
-            skew_ms: 0,
-            ..aimed
-        }
+        if draw.chance(650_000) { aimed } else { aimed.without_faults() }
+    }
+
+    pub(super) fn of_serial_order(self, draw: &mut Random) -> Self {
+        let delay_max_us = *draw.pick(&[600, 5_000]);
+        let aimed = self.aimed(draw, delay_max_us, &[Kind::Pause]);
+        Self { kinds: &[ORDER], ..aimed.without_faults() }
+    }
+
+    /// Makes the cluster healthy, so that its replies must be exact. The run is short and busy. New nodes confirm no copy
+    /// during their first second, so it needs a further one.
+    fn without_faults(self) -> Self {
+        let weather = NetworkConditions { delay_max_us: self.weather.delay_max_us, ..NetworkConditions::FAIR };
+        Self { faults: Vec::new(), weather, hurt_us: 2_000_000, rest_us: 2_000, skew_ms: 0, ..self }
     }
 
     /// Picks a plan in which the nodes hold different data when they are backed up, so that a restore must reconcile

@@ -125,7 +125,8 @@ named_enum! {
         Sessions = "sessions",
         /// Sessions and reads with a maximum age, during an upgrade and layout changes.
         SessionMoves = "session_moves",
-        /// Units on several keys, with computed keys and `WATCH`, in a healthy cluster or under faults.
+        /// Units on several keys, with computed keys and `WATCH`, in a healthy cluster or under faults. Some runs check the serial
+        /// order of a healthy cluster instead.
         Turns = "turns",
         /// Queues and other lists, plain and serial, in a healthy cluster or under all faults.
         Lists = "lists",
@@ -242,6 +243,10 @@ impl Plan {
         let mut lasting = random.fork("lasting");
         if aim == Aim::Retries && lasting.chance(300_000) {
             return Self::draw_usual(random, hurt_us).of_lasting_cut(&mut lasting);
+        }
+        let mut order = random.fork("order");
+        if aim == Aim::Turns && order.chance(300_000) {
+            return Self::draw_usual(random, hurt_us).of_serial_order(&mut order);
         }
         Self::draw_base(random, hurt_us, aim)
     }

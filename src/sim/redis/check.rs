@@ -83,6 +83,8 @@ pub(super) struct Record {
     pub overwritten: BTreeMap<(String, u64), u64>,
     /// The operation IDs of the removals that the frontends have sent.
     pub operations: Vec<OpId>,
+    /// The rounds of `order` that the coverage counter lacks.
+    pub ordered_rounds: u64,
 }
 
 /// The history of the keys of one mode. A write is identified by its ledger and its number.

@@ -14,6 +14,7 @@ mod flush_races;
 mod flushes;
 mod mirror;
 mod node;
+mod order;
 mod streams;
 mod timed;
 mod units;
@@ -44,10 +45,12 @@ use node::Frontend;
 pub(crate) const FLUSHES: u8 = b'o';
 /// The letter of a plan with a consumer of the change feed.
 pub(crate) const FEED: u8 = b'K';
+/// The letter of a plan without faults, whose replies must have one serial order.
+pub(crate) const ORDER: u8 = b'=';
 
 /// Returns true if this letter of a plan stands for Redis clients.
 pub(crate) fn is_redis(kind: &u8) -> bool {
-    [FLUSHES, FEED, TIMED].contains(kind) || workloads::is_redis(kind)
+    [FLUSHES, FEED, ORDER, TIMED].contains(kind) || workloads::is_redis(kind)
 }
 
 /// The frontends have finished once they have sent no request for this long. A node that recovers a pop pauses for less.
@@ -76,7 +79,7 @@ impl Redis {
     /// Returns `None` if the plan has no Redis clients.
     pub fn new(seed: u64, world: &World) -> Option<Self> {
         let plan = &world.plan;
-        plan.kinds.iter().find(|kind| workloads::is_redis(kind) || [FEED, TIMED].contains(*kind))?;
+        plan.kinds.iter().find(|kind| workloads::is_redis(kind) || [FEED, ORDER, TIMED].contains(*kind))?;
         let (clients, consumer, mirror, network, record, flushes, samples, frontends) = Default::default();
         let (random, now) = (Random::new(seed).fork("redis"), Now { mono_us: 0, wall_ms: 0 });
         let mut redis =
@@ -92,6 +95,10 @@ impl Redis {
         for _ in 0..count {
             let client = redis.client();
             redis.clients.spawn(workloads::run(client, plan.clone(), redis.record.clone()));
+        }
+        if plan.kinds.contains(&ORDER) {
+            let client = redis.client();
+            redis.clients.spawn(order::run(client, redis.record.clone()));
         }
         if plan.kinds.contains(&FLUSHES) {
             let client = redis.client();
@@ -166,6 +173,9 @@ impl Redis {
         }
         while self.clients.run(self.now) | self.consumer.run(self.now) | self.run_frontends(world) {}
         lock(&self.flushes).follow(world);
+        if let rounds @ 1.. = std::mem::take(&mut lock(&self.record).ordered_rounds) {
+            world.count("sim_rounds_ordered", rounds);
+        }
         for line in std::mem::take(&mut lock(&self.network).lines) {
             world.trace.mark(&[world.now_us, 8, hash64(line.as_bytes())]);
             world.trace.line(|| format!("{:>10} {line}", world.now_us));
