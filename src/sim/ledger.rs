@@ -39,6 +39,7 @@ pub(crate) struct Content {
     pub expiry_ms: Option<u64>,
     /// For a counter's reset baseline, the dot counter of the last increment that it removes.
     pub resets_upto: Option<u64>,
+    pub is_tombstone: bool,
 }
 
 #[derive(Default)]
@@ -97,6 +98,7 @@ impl Ledger {
             generation: Some(it.life),
             stamp: Some(it.stamp),
             expiry_ms: it.deadline_ms,
+            is_tombstone: it.payload.is_none(),
             ..none
         };
         match row {
