@@ -120,7 +120,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     (CERTIFICATE_LIFETIME, "total validity of the certificate of the node's chain that expires first"),
     (CERTIFICATE_DAYS, "days until the node's certificate expires"),
     ("bundles_rolled_back_total", "bundles that this node undid, so that their commands ran one by one"),
-    ("bundles_total", "scripts and parts of transactions that this node ran as one request"),
+    ("bundles_total", "scripts, moves and parts of transactions that this node ran as one request"),
     ("clients_refused_total", "client connections rejected"),
     ("clock_ahead_refused_total", "writes rejected because their timestamp was too far ahead"),
     (CIRCLES, "1 if each partition has only as many fallback nodes as owners"),

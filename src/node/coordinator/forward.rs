@@ -331,9 +331,7 @@ impl Coordinator {
         let Some(mut running) = self.pass_inquiry(cx, running, &result) else { return Ok(()) };
         // An owner applies one write for each ID, so this rejection also covers its unanswered attempt.
         running.unanswered_forward.take_if(|owner| *owner == from && result == Err(id_reused()));
-        if result.is_ok() {
-            running.lower_level.mark(cx, &mut receipt);
-        }
+        running.settlement(&result).mark(cx, &mut receipt);
         let response = Response { result: result.map_err(|error| in_doubt(cx.view, &running, error)), receipt };
         match proof {
             Some(mut proof) => {

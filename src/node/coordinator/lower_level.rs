@@ -15,6 +15,7 @@ use crate::data::consistency::{Ack, Consistency, Level, Receipt};
 use crate::data::op::{Reply, RequestError};
 use crate::node::injected_bugs::InjectedBug;
 use crate::storage::StoreError;
+use crate::wire::bundle::Verdict;
 use crate::wire::message::Ticket;
 
 /// The state of a request's fallback level.
@@ -62,6 +63,16 @@ impl InFlightRequest {
     pub(super) fn falls_back_on(&self, result: &Result<Reply, RequestError>) -> bool {
         // A lower level does not help if the replicas lack writes that the request's session requires.
         self.may_fall_back() && matches!(result, Err(RequestError::Unavailable { .. })) && !self.is_refused_by_bounds()
+    }
+
+    /// Returns the state by which the receipt of `result` is marked. An error or a declined bundle has settled for nothing.
+    #[inline]
+    pub(super) fn settlement(&self, result: &Result<Reply, RequestError>) -> LowerLevel {
+        let is_declined = |reply| self.bundle().is_some() && matches!(Verdict::of(reply), Some(Verdict::Declined(_)));
+        match (self.lower_level, result) {
+            (taken @ LowerLevel::Taken { .. }, Ok(reply)) if !is_declined(reply) => taken,
+            _ => LowerLevel::None,
+        }
     }
 
     /// Switches to the fallback level, which also replaces a maximum age.

@@ -366,9 +366,7 @@ impl Coordinator {
         if running.falls_back_on(&result) {
             return self.restart_at_lower_level(cx, running);
         }
-        if result.is_ok() {
-            running.lower_level.mark(cx, &mut running.receipt);
-        }
+        running.settlement(&result).mark(cx, &mut running.receipt);
         self.release_key(cx, &mut running)?;
         self.units.note_finished(&mut running, cx.now.mono_us);
         self.leaning.end(running.partition, &running.provisional.dots);

@@ -22,6 +22,7 @@ use crate::data::consistency::{Level, Receipt};
 use crate::data::op::{Key, Op, Outcome, Request, RequestError, Response};
 use crate::data::terms::Terms;
 use crate::host::clock::mono_us;
+use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime;
 use crate::node::coordinator::unit::lock_set::TIMEOUTS_MAX;
 use crate::node::coordinator::waited_too_long;
@@ -40,7 +41,8 @@ const UNSPLIT_MAX: usize = 16;
 #[derive(Clone, Copy)]
 pub(super) struct BundleTerms {
     pub options: RequestOptions,
-    /// The level for which the bundle's writes may settle.
+    /// The level for which the bundle's writes may settle. Such a bundle always probes another owner first, because it must be
+    /// answered even if its node has just been cut off.
     pub fallback: Option<Level>,
 }
 
@@ -145,8 +147,12 @@ impl Runner {
         let mut request = action_request(key, Action::Bundle(Box::new(Bundle { turn, work })), terms.options);
         (request.op_id, request.fresh, request.remember) =
             ((!request.op.is_read()).then(|| self.backend.op_id()), true, false);
-        let terms = Terms { fallback: terms.fallback, ..Terms::default() };
-        let (Response { result, receipt }, _) = node.submit_terms(request, terms, &Arc::default()).await;
+        let (fallback, hung_up) = (terms.fallback, Arc::default());
+        let (Response { result, receipt }, _) =
+            node.submit_terms(request, Terms { fallback, ..Terms::default() }, &hung_up).await;
+        if fallback.is_some() && result.is_ok() && receipt.is_degraded() {
+            lock(&self.findings).has_settled = true;
+        }
         let verdict = match result {
             Ok(reply) => Verdict::of(&reply).ok_or_else(|| RequestError::Protocol("a bundle got no verdict".into())),
             Err(error) if error.outcome() == Outcome::Unknown => Err(error),
@@ -156,7 +162,7 @@ impl Runner {
     }
 
     /// Returns the turn of a bundle at the first owner of `key` that answers.
-    async fn probe(&self, key: &Key, terms: RequestOptions) -> Option<Turn> {
+    pub(super) async fn probe(&self, key: &Key, terms: RequestOptions) -> Option<Turn> {
         let unit = self.backend.random_u64();
         let Response { result, receipt } = send_action(&self.backend, key, Action::Prepare { unit }, terms).await;
         let node = receipt.coordinator.filter(|_| result.is_ok() && self.check_client().is_ok())?;
@@ -182,7 +188,7 @@ impl Runner {
     }
 
     /// Returns true if the first owner of `key` that is up is another node.
-    fn is_remote(&self, key: &Key) -> bool {
+    pub(super) fn is_remote(&self, key: &Key) -> bool {
         let Some(view) = self.backend.member().map(|node| node.view()) else { return false };
         let first = view.coordinators(view.partition_of(&key.bytes)).find(|owner| view.is_up(*owner));
         first.is_some_and(|owner| owner != self.backend.me())
@@ -197,17 +203,17 @@ impl Runner {
             if commands.is_empty() || commands.len() < remaining.steps.len() {
                 break;
             }
-            let terms = remaining.steps[0].1.terms;
+            let bundle_terms @ BundleTerms { options: terms, fallback } = self.next_terms(remaining);
             // At a local quorum the coordinator decides, because an owner in another zone gets no probe.
             if matches!(turn, Turn::Free { probe: None })
-                && !terms.consistency.stays_in_zone()
+                && (!terms.consistency.stays_in_zone() || fallback.is_some())
                 && self.is_remote(&commands[0].key)
             {
                 next = Box::pin(self.probe(&commands[0].key, terms)).await;
                 continue;
             }
             let work = bundle::Work::Commands(commands.clone());
-            let sent = self.send_bundle(turn, work, self.next_terms(remaining)).await;
+            let sent = self.send_bundle(turn, work, bundle_terms).await;
             match &sent.0 {
                 Ok(Verdict::Declined(reason)) => {
                     next = self.next_turn(*reason, &commands[0].key, terms, began_us).await;

@@ -145,6 +145,7 @@ impl<B: Backend> Interpreter for LaneInterpreter<B> {
             caller,
             request,
             venue,
+            additions: 0,
             result: ScriptResult::default(),
         };
         let ended = lua::run(&job, |arguments| run.call(arguments));
@@ -176,6 +177,8 @@ struct Run<'a> {
     caller: Caller,
     request: &'a mut dyn FnMut(Key, Op, Wave) -> Option<Response>,
     venue: Venue,
+    /// The number of requests that have stored data.
+    additions: usize,
     result: ScriptResult,
 }
 
@@ -214,9 +217,10 @@ impl Run<'_> {
     /// Runs a plan as `execute` does, but knows neither retries, pages nor failures of the cluster.
     fn plan(&mut self, mut plan: Plan) -> Option<Frame> {
         let (confirmations, writes_before, mut is_first) = (declined::confirmations(&plan), self.result.writes, true);
+        let additions_before = self.additions;
         loop {
             // A command such as `LMOVE` removes data only after its copy has met the write level.
-            let removals = if self.result.writes > writes_before { Wave::Second } else { Wave::First };
+            let removals = if self.additions > additions_before { Wave::Second } else { Wave::First };
             plan = match plan {
                 Plan::One(key, op, shape) => return Some(shape.frame(self.step(key, op, is_first, removals)?)),
                 Plan::Many(many) => {
@@ -265,7 +269,9 @@ impl Run<'_> {
             Op::HashLength => quick_length(Collection::Fields),
             op => paged_removal::failing_early(op),
         };
-        let (is_pop, is_of_group) = (Source::of(&op).is_some(), is_group_op(&op));
+        // `RENAME` pops the members of a sorted set that it has already copied.
+        let is_pop = Source::of(&op).is_some() && removals == Wave::First;
+        let (is_addition, is_of_group) = (!op.only_removes(), is_group_op(&op));
         let wave = if is_pop {
             Wave::Second
         } else if op.only_removes() {
@@ -276,6 +282,7 @@ impl Run<'_> {
         let Response { result, receipt } = (self.request)(key, op, wave)?;
         if is_write && result.is_ok() && !receipt.unchanged {
             self.result.writes += 1;
+            self.additions += usize::from(is_addition);
             self.result.filled.extend(filled);
         } else {
             self.result.reads += 1;

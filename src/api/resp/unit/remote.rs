@@ -92,7 +92,12 @@ impl Runner {
             max_age_ms: None,
             session: None,
         };
-        let began_us = mono_us();
+        let (began_us, key) = (mono_us(), &invocation.declared[0]);
+        // A command such as `BLMOVE` must get past an owner that has only just failed.
+        let needs_probe = origin == Origin::Command || bundle_terms.fallback.is_some();
+        if needs_probe && turn == (Turn::Free { probe: None }) && self.is_remote(key) {
+            turn = Box::pin(self.probe(key, terms)).await.ok_or(Decline::NotNow)?;
+        }
         loop {
             self.check_client().map_err(|_| Decline::NotNow)?;
             // The invocation gets its inputs back, because the owner may decline the script.
@@ -193,7 +198,11 @@ impl Runner {
 impl Origin {
     /// Returns the client's error for a bundle whose outcome `cause` has left unknown.
     fn interrupted(self, cause: ErrorReply) -> ErrorReply {
-        if self == Self::Command { cause } else { in_doubt(cause.cause()) }
+        match self {
+            // A second `RENAME` could replace the destination with a remainder of the source.
+            Self::Command => cause.with_context("read the command's keys before repeating it"),
+            Self::Eval | Self::Unit => in_doubt(cause.cause()),
+        }
     }
 }
 

@@ -62,7 +62,7 @@ pub(super) struct Runner {
     /// The open serial unit. It may run under `locks`, but never waits for one, so it cannot deadlock.
     pub serial: Option<SerialUnit>,
     pub held_messages: Vec<HeldMessage>,
-    findings: Arc<Mutex<Findings>>,
+    pub findings: Arc<Mutex<Findings>>,
     /// The weakest receipt so far, and the number of requests.
     pub receipt: Option<(Receipt, usize)>,
     /// True if `receipt` is that of a write.

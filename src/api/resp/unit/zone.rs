@@ -38,7 +38,10 @@ impl Runner {
             matches!(step.work, Work::Plan(_) | Work::Timed(..)) && step.order == Order::Eventual && !is_far(step)
         });
         let may_lead = count > 0 && stays_near && (1..=KEYS_AT_ONCE).contains(&near.len());
-        if !may_lead || self.next_commands(remaining, keys).len() != count {
+        if !may_lead
+            || self.next_terms(remaining).fallback.is_some()
+            || self.next_commands(remaining, keys).len() != count
+        {
             return Ok(false);
         }
         let mut locks = self.declare(near.clone(), None, terms);

@@ -252,6 +252,10 @@ impl Cluster {
         output
     }
 
+    pub fn kill(&mut self, at: usize) {
+        self.nodes[at].health = Health::Dead;
+    }
+
     /// Loses the messages of the node `at`, from its next batch that replicates on. The node still answers its clients.
     pub fn mute_at_next_write(&mut self, at: usize) {
         self.nodes[at].health = Health::Dying { writes_arrive: false };

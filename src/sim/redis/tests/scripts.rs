@@ -153,3 +153,19 @@ fn a_command_on_two_keys_of_one_slot_is_one_bundle() {
         assert_eq!(send(read).0, content, "{command} after {fill}");
     }
 }
+
+#[test]
+fn a_move_and_a_script_with_a_fallback_level_get_past_an_owner_that_has_just_died() {
+    let script = "return redis.call('RPOPLPUSH', KEYS[1], KEYS[2])";
+    for words in [&["RPOPLPUSH"][..], &["TW.WITH", "FALLBACK", "one", "--", "EVAL", script, "2"]] {
+        let mut cluster = Cluster::start();
+        let key = cluster.key_at(1);
+        let command = array(&[words, &[&key, &format!("{{{key}}}:taken")]].concat());
+        assert_eq!(cluster.exchange_slowly(&encode(&format!("LPUSH {key} a b"))), ":2\r\n");
+        let mut connection = cluster.submit(0, &command);
+        cluster.rest(5_000);
+        assert_eq!(read(&mut connection), bulk("a"));
+        cluster.kill(1);
+        assert_eq!(cluster.exchange_slowly(&command), bulk("b"), "{words:?}");
+    }
+}
