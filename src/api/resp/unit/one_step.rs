@@ -23,9 +23,11 @@ static ID: LazyLock<ScriptId> = LazyLock::new(|| lua::digest(SOURCE));
 
 impl ReadyCommand {
     /// Returns the script call that runs this command with its `arguments`, if the command has several keys in one slot and database.
+    /// A script has no retries, so a command with the client's operation ID gets none.
     pub fn as_script(&self, arguments: &[Bytes], session: &Session, server: &Server) -> Option<Box<Invocation>> {
         let namespace = session.client.namespace();
-        let fits = self.keys.len() > 1
+        let fits = self.terms.op_id.is_none()
+            && self.keys.len() > 1
             && self.keys.iter().all(|key| key.namespace == namespace)
             && common_slot(&self.keys).is_some();
         fits.then(|| {
