@@ -89,13 +89,29 @@ fn newest_log(folder: &Path) -> PathBuf {
     files(folder, "log").pop().expect("an open store has a log")
 }
 
+/// Returns the files of a store, and the length of each that is a manifest.
+fn listing(folder: &Path) -> Vec<(PathBuf, Option<u64>)> {
+    let entry = |file: fs::DirEntry| {
+        let is_manifest = file.file_name().to_string_lossy().starts_with("MANIFEST");
+        (file.path(), file.metadata().ok().filter(|_| is_manifest).map(|it| it.len()))
+    };
+    let mut files: Vec<_> = fs::read_dir(folder).unwrap().map(|file| entry(file.unwrap())).collect();
+    files.sort();
+    files
+}
+
+/// Copies an open store as of one moment. A flush or compaction during the copy would leave a manifest that names a missing table.
 fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for file in fs::read_dir(from).unwrap() {
-        let file = file.unwrap();
-        // RocksDB deletes obsolete files in the background, so a copy may fail. The store does not need such a file.
-        let _ = fs::copy(file.path(), to.join(file.file_name()));
+    for _ in 0..100 {
+        fs::create_dir_all(to).unwrap();
+        let before = listing(from);
+        let is_whole = before.iter().all(|(file, _)| fs::copy(file, to.join(file.file_name().unwrap())).is_ok());
+        if is_whole && listing(from) == before {
+            return;
+        }
+        fs::remove_dir_all(to).unwrap();
     }
+    panic!("the files of {} keep changing", from.display());
 }
 
 fn length(path: &Path) -> u64 {
