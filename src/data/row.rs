@@ -509,6 +509,22 @@ impl Row {
             _ => None,
         }
     }
+
+    /// Returns true if the writer of `dot` has given the row its latest timestamp, in a later write.
+    pub(crate) fn is_written_after(&self, dot: Dot) -> bool {
+        let latest = match self {
+            Row::Register(register) => Some((register.stamp, register.dot)),
+            Row::Field(entries) => entries.iter().map(|entry| (entry.stamp, entry.dot)).max(),
+            Row::Deadline(deadline) => Some((deadline.stamp, deadline.dot)),
+            _ => None,
+        };
+        // A write may repeat another node's expiry under its own dot.
+        latest.is_some_and(|(stamp, by)| {
+            by.incarnation == dot.incarnation
+                && by.counter > dot.counter
+                && (stamp.incarnation == dot.incarnation || stamp.closes())
+        })
+    }
 }
 
 /// Returns the value of a counter row: the writer's sum of increments `tally`, minus the part `floor` that a delete or

@@ -240,7 +240,7 @@ impl Observer {
     }
 
     /// Takes the writes of traced requests out of their batches, because a trace context belongs to one message. All writes
-    /// keep their order, or an owner would report a later timestamp for one that was overtaken.
+    /// keep their order, because a marker and a stored reply must arrive ahead of their write.
     #[inline]
     pub(super) fn separate_traced_writes(&self, sends: &mut Vec<Outgoing>) {
         if self.op_ids.is_empty() {

@@ -1,7 +1,7 @@
 //! Chooses the stream of each message, so that evidence of life waits behind no data, and a small message behind no large one.
 
 use super::outbound::{encoded_size, reply_payload_bytes};
-use crate::data::id::NodeId;
+use crate::data::id::{NodeId, Partition};
 use crate::host::admission::LARGE_BYTES;
 use crate::net::link::Route;
 use crate::node::effects::Outgoing;
@@ -22,15 +22,23 @@ const LARGE_WRITE_BYTES: usize = bundle::BYTES_MAX;
 
 /// The streams of one batch's messages.
 pub(super) struct Streams {
-    /// The peers to which the batch sends a large write.
-    large_writes: Vec<NodeId>,
+    /// The recipient and the partition of each large write in the batch.
+    large_writes: Vec<(NodeId, Partition)>,
 }
 
 impl Streams {
     pub fn of(sends: &[Outgoing]) -> Self {
         let writes = sends.iter().filter(|send| send.traffic == Traffic::Foreground && is_write(&send.message));
         let large = writes.filter(|send| encoded_size(&send.message) > LARGE_WRITE_BYTES);
-        Self { large_writes: large.map(|send| send.to).collect() }
+        Self { large_writes: large.map(|send| (send.to, send.message.partition())).collect() }
+    }
+
+    /// Returns true if the message has a write in a partition for which `to` also gets a large one.
+    fn follows_large_write(&self, to: NodeId, message: &Message) -> bool {
+        self.large_writes.iter().filter(|(peer, _)| *peer == to).any(|(_, partition)| match message.level() {
+            Some(LevelBody::Writes(batch)) => batch.writes.iter().any(|write| write.partition == *partition),
+            _ => is_write(message) && message.partition() == *partition,
+        })
     }
 
     /// Returns the stream of a message whose estimated size is `bytes`.
@@ -39,8 +47,8 @@ impl Streams {
         match traffic {
             _ if is_large && reply_payload_bytes(message).is_some() => Route::Class(LARGE_CLASS),
             Traffic::Foreground if shows_life(message) => Route::Probes,
-            // A write's marker and its stored reply must arrive ahead of it, so the batch's writes share one stream.
-            Traffic::Foreground if is_write(message) && self.large_writes.contains(to) => Route::LargeWrites,
+            // A write's marker and its stored reply must arrive ahead of it, so the partition's writes share one stream.
+            Traffic::Foreground if self.follows_large_write(*to, message) => Route::LargeWrites,
             // A serial leader's proposals and decisions are useful only in their order.
             Traffic::Foreground if is_large && message.is_forward() && message.serial().is_none() => Route::LargeWrites,
             Traffic::Foreground => Route::Class(Class::Foreground),
@@ -69,13 +77,12 @@ fn shows_life(message: &Message) -> bool {
 mod tests {
     use super::*;
     use crate::data::clock::Hlc;
-    use crate::data::id::Partition;
     use crate::data::mutation::Delta;
     use crate::data::op::{Key, Op, Request};
     use crate::wire::forwarding::Leg;
     use crate::wire::levels::LevelMessage;
     use crate::wire::message::{PeerMessage, Role};
-    use crate::wire::write_batch::WriteBatch;
+    use crate::wire::write_batch::{EncodedDelta, WriteBatch};
 
     const SMALL: Route = Route::Class(Class::Foreground);
 
@@ -83,10 +90,13 @@ mod tests {
         PeerMessage { partition: Partition(partition), body }.into()
     }
 
-    fn write(partition: u16, bytes: usize) -> Message {
+    fn delta(bytes: usize) -> std::sync::Arc<Delta> {
         let (key, mutations) = (Key::new("k".repeat(bytes)), Vec::new());
-        let delta = Delta { key, op_id: None, remember: false, made: Hlc(0), basis: None, mutations }.into();
-        data(partition, Body::Replicate { ticket: 7, delta, role: Role::Owner, sync: false })
+        Delta { key, op_id: None, remember: false, made: Hlc(0), basis: None, mutations }.into()
+    }
+
+    fn write(partition: u16, bytes: usize) -> Message {
+        data(partition, Body::Replicate { ticket: 7, delta: delta(bytes), role: Role::Owner, sync: false })
     }
 
     fn routes<const N: usize>(messages: [Message; N]) -> [Route; N] {
@@ -96,17 +106,19 @@ mod tests {
     }
 
     #[test]
-    fn a_large_write_takes_only_the_writes_of_its_batch_along() {
+    fn a_large_write_takes_only_the_writes_of_its_batch_and_partition_along() {
         let forward = |bytes| {
             let request = Request::new(Key::new("k"), Op::SetAdd { members: vec![vec![0; bytes].into()] });
             data(0, Body::Forward { ticket: 7, request })
         };
-        let shared = LevelMessage { partition: Partition(1), body: LevelBody::Writes(WriteBatch::new(1)) }.into();
-        let batch = [write(0, 1), write(0, 2 * LARGE_WRITE_BYTES), shared, forward(1), forward(LARGE_BYTES)];
-        assert_eq!(
-            routes(batch),
-            [Route::LargeWrites, Route::LargeWrites, Route::LargeWrites, SMALL, Route::LargeWrites]
-        );
+        let shared = |partitions: [u16; 2]| {
+            let (mut batch, delta) = (WriteBatch::new(0), EncodedDelta::new(delta(1), bytes::Bytes::copy_from_slice));
+            assert!(partitions.iter().all(|number| batch.add((*number).into(), Partition(*number), &delta)));
+            LevelMessage { partition: Partition(partitions[0]), body: LevelBody::Writes(batch) }.into()
+        };
+        let large = || write(0, 2 * LARGE_WRITE_BYTES);
+        assert_eq!(routes([write(0, 1), large(), shared([1, 0]), forward(LARGE_BYTES)]), [Route::LargeWrites; 4]);
+        assert_eq!(routes([large(), write(1, 1), shared([1, 2]), forward(1)])[1..], [SMALL; 3]);
         assert_eq!(routes([write(0, 1)]), [SMALL]);
     }
 

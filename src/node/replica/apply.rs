@@ -21,7 +21,8 @@ const CHECKPOINT_ENTRIES: u64 = 256;
 /// The result of applying a delta to a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ApplyOutcome {
-    /// Set if the delta lost a last-writer-wins comparison: the timestamp of the newer row.
+    /// Set if the delta lost a last-writer-wins comparison: the timestamp of the newer row. A later write of the same
+    /// coordinator does not count, because it has only overtaken the delta and must stay the winner.
     pub newer: Option<Stamp>,
 }
 
@@ -172,6 +173,9 @@ impl Replica {
         if self.planted == InjectedBug::IntervalBridgesGap && state.seen.upto(dot.incarnation) + 2 == dot.counter {
             state.seen.insert_upto(dot.incarnation, dot.counter);
         }
+        if dot.incarnation != self.incarnation {
+            self.received_us[partition.0 as usize] = now.mono_us;
+        }
         state.version += 1;
         state.log_entries += 1;
         self.log_entries += 1;
@@ -213,7 +217,8 @@ impl Replica {
                 continue;
             };
             let row = self.row(overlay, &lookup_key(prefix, &effect.path))?;
-            newest = newest.max(row.as_ref().and_then(Row::stamp).filter(|existing| *existing > stamp));
+            let existing = row.filter(|row| !row.is_written_after(mutation.dot)).as_ref().and_then(Row::stamp);
+            newest = newest.max(existing.filter(|existing| *existing > stamp));
         }
         Ok(newest)
     }
@@ -275,7 +280,8 @@ impl Replica {
         // A write older than a garbage-collected tombstone would lose on any replica that still has the tombstone.
         let put = effect.put.as_ref().filter(|_| effect.path.component == Component::Register);
         let stale = put.and_then(Put::stamp).filter(|stamp| stamp.hlc <= dropped);
-        let newer = applied.newer.or(stale.map(|_| Stamp { hlc: dropped, incarnation: Incarnation(0) }));
+        let newer = applied.newer.filter(|_| !applied.row.as_ref().is_some_and(|row| row.is_written_after(dot)));
+        let newer = newer.or(stale.map(|_| Stamp { hlc: dropped, incarnation: Incarnation(0) }));
         match applied.row {
             Some(row) => {
                 // The GC note of an expiry that only moves later reschedules itself when it falls due.

@@ -154,6 +154,8 @@ pub struct Replica {
     /// For each partition, a superset of the dots of the counter rows that this replica has dropped. It is unknown from a full
     /// sync until the next garbage collection.
     collected_within: BTreeMap<Partition, Context>,
+    /// For each partition, the monotonic time at which it last applied another coordinator's write.
+    received_us: Vec<u64>,
     /// The total number of log entries in all loaded partitions.
     pub log_entries: u64,
     log_size: LogSize,
@@ -207,6 +209,7 @@ impl Replica {
             id_gaps: BTreeMap::new(),
             collected_within: BTreeMap::new(),
             serial_id_gaps: BTreeMap::new(),
+            received_us: vec![0; partitions.into()],
             log_entries: 0,
             log_size: LogSize::new(partitions),
             retention: Default::default(),
@@ -231,6 +234,11 @@ impl Replica {
     pub(crate) fn locate(&self, key: &Key) -> Location {
         let partition = self.partition_of(key);
         Location { partition, prefix: key_prefix(partition, key) }
+    }
+
+    /// Returns true if the partition may have applied another coordinator's write at this monotonic time or later.
+    pub(crate) fn has_received_since(&self, partition: Partition, since_us: u64) -> bool {
+        self.received_us[partition.0 as usize] >= since_us
     }
 
     /// Returns the partition's change counter, for a later call to [`Replica::is_unchanged`].

@@ -107,3 +107,36 @@ fn a_returned_owner_counts_its_unheard_increment_once_in_a_reply() {
     cluster.wait(1);
     assert_eq!(cluster.run(0, "k", increment(None)), Reply::Integer(2));
 }
+
+#[test]
+fn a_write_that_a_later_one_overtakes_keeps_its_place() {
+    let far = Op::SetDeadline { at_ms: Some(BOOT_MS + 3_600_000), condition: DeadlineCondition::Always };
+    let persist = Op::SetDeadline { at_ms: None, condition: DeadlineCondition::Always };
+    let field = |value: &'static str| Op::HashSet { fields: vec![("f".into(), value.into())], absent_only: false };
+    let member = |name: &'static str| Op::SetAdd { members: vec![name.into()] };
+    let without = |name: &'static str| Op::SetRemove { members: vec![name.into()] };
+    let types = [
+        (vec![put("1"), put("2"), increment(None), Op::Append { value: "3".into() }, Op::GetDelete], Op::Get),
+        (vec![field("1"), field("2"), increment(Some("f")), Op::HashRemove { fields: vec!["f".into()] }], Op::HashAll),
+        (vec![member("a"), member("b"), without("a"), without("b")], Op::SetMembers),
+    ];
+    for (mut ops, read) in types {
+        ops.extend([Op::Delete, far.clone(), persist.clone()]);
+        let pairs = ops.iter().flat_map(|one| ops.iter().map(move |two| [one, two]));
+        for (pair, history) in pairs.flat_map(|pair| [0, 1, 2].map(|history| (pair, history))) {
+            let outcome = |holds: fn(&Envelope) -> bool| {
+                let mut cluster = Cluster::new();
+                [&ops[0], &far][..history].iter().for_each(|op| drop(cluster.run(0, "k", Op::clone(op))));
+                (cluster.holds, cluster.repairs) = (holds, false);
+                let tickets = pair.map(|op| {
+                    let request = cluster.request("k", op.clone(), Consistency::default());
+                    cluster.submit(0, request, Terms::default())
+                });
+                cluster.release();
+                let replies = tickets.map(|ticket| cluster.answer(ticket).0.result);
+                (replies, [&read, &Op::Deadline].map(|op| cluster.run(0, "k", op.clone())))
+            };
+            assert_eq!(outcome(Envelope::is_write), outcome(|_| false), "{pair:?} after {history} writes");
+        }
+    }
+}

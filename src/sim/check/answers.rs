@@ -3,7 +3,8 @@
 //! 1. A member that stores a hint for a partition neither promises a GC watermark for it (a time below which no write
 //!    can still appear) nor claims to store no hints.
 //! 2. An owner that holds a newer write reports it when acknowledging an older one. A differing expiry is reported
-//!    separately and not checked here. A row that only repeats an expiry is meant to lose, and needs no report.
+//!    separately and not checked here. A row that only repeats an expiry is meant to lose, and needs no report. The same
+//!    holds for a write that a later one of its own coordinator has overtaken.
 //! 3. A ticket (the ID that matches a reply to its request) is never reused after the node restarts.
 //!
 //! A batch handles several inputs, so only state that is on disk both before and after the batch is checked, and rule 2
@@ -85,7 +86,7 @@ impl Facts {
                             }
                             let Some(stamp) = effect.put.as_ref().and_then(|put| put.stamp()) else { continue };
                             let row = row_key(&prefix, &effect.path);
-                            let dots = dots_above(disk, &row, stamp)?;
+                            let dots = dots_above(disk, &row, stamp, Some(mutation.dot))?;
                             if !dots.is_empty() && !inspect(disk, message.partition)?.dead.contains(&mutation.dot) {
                                 facts.newer.push(Newer { asker: *from, ticket: *ticket, row, dots });
                             }
@@ -126,7 +127,7 @@ impl Facts {
                 }
                 Body::ReplicateAck { ticket, result: Ok(Kept { newer: None, .. }) } => {
                     for newer in self.newer.iter().filter(|newer| newer.asker == *to && newer.ticket == *ticket) {
-                        let above = dots_above(disk, &newer.row, FIRST).map_err(unread)?;
+                        let above = dots_above(disk, &newer.row, FIRST, None).map_err(unread)?;
                         if let Some(dot) = newer.dots.iter().find(|dot| above.contains(dot)) {
                             return Err(format!(
                                 "a write was acknowledged as the newest, but {dot:?} of {partition:?} is newer"
@@ -178,11 +179,12 @@ fn hints(disk: &dyn Storage, partition: Partition) -> Result<Vec<Vec<u8>>, Store
     Ok(hints)
 }
 
-/// Returns the dots of a row's entries whose timestamps are later than `stamp`.
-fn dots_above(disk: &dyn Storage, row: &[u8], stamp: Stamp) -> Result<Vec<Dot>, StoreError> {
+/// Returns the dots of a row's entries whose timestamps are later than `stamp`, unless the latest follows the write `own`.
+fn dots_above(disk: &dyn Storage, row: &[u8], stamp: Stamp, own: Option<Dot>) -> Result<Vec<Dot>, StoreError> {
     let Some(value) = disk.get(Space::Rows, row)? else { return Ok(Vec::new()) };
     let above = |register: &Register| (register.stamp > stamp).then_some(register.dot);
     Ok(match codec::decode::<Row>(&value, 1 << 20) {
+        Ok(row) if own.is_some_and(|own| row.is_written_after(own)) => Vec::new(),
         Ok(Row::Register(register)) => above(&register).into_iter().collect(),
         Ok(Row::Field(entries)) => entries.iter().filter_map(above).collect(),
         Ok(Row::Deadline(deadline)) if deadline.stamp > stamp => vec![deadline.dot],

@@ -17,6 +17,11 @@ impl PlacementReport {
         self.seen.insert_upto(incarnation_of(path), upto);
     }
 
+    /// Returns true if the report uses this incarnation for a reset of the row at `path`, and not for a writer.
+    pub(crate) fn stands_for_reset(incarnation: Incarnation, path: &Path) -> bool {
+        incarnation == incarnation_of(path)
+    }
+
     /// Returns true if the owner has reset the counter row at `path` up to its writer's dot `counter`, or further.
     pub(crate) fn has_reset(&self, path: &Path, counter: u64) -> bool {
         counter <= self.seen.upto(incarnation_of(path))

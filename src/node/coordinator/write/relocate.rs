@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use crate::data::collect::CollectTree;
+use crate::data::context::Context;
 use crate::data::id::Dot;
 use crate::data::mutation::{Delta, Effect, Entry, Mutation};
 use crate::data::object::Object;
@@ -150,6 +151,17 @@ pub fn decide(
         Some(_) => witnesses.all(|it| it.is_reset || strays.seen.contains(it.dot)),
     };
     (missed || closed).then(|| Move { joins: if alone { TargetGeneration::New } else { joins() }, ended, ends })
+}
+
+/// Returns true if later writes of the coordinator have overtaken `delta`, and the reporting owner knows nothing else that the
+/// coordinator lacks. `here` holds the coordinator's first rows of the key, and `seen` is its causal context.
+pub(super) fn is_overtaken(report: &PlacementReport, delta: &Delta, here: &Object, seen: &Context) -> bool {
+    let Some(last) = delta.mutations.last().map(|mutation| mutation.dot) else { return false };
+    let is_reset = |incarnation| here.rows.keys().any(|path| PlacementReport::stands_for_reset(incarnation, path));
+    let expiry = delta.generation().and_then(|generation| here.expiry(generation));
+    report.seen.greatest(last.incarnation) > last.counter
+        && seen.missing(&report.seen).all(|dots| is_reset(dots.incarnation))
+        && report.news <= expiry.map(|expiry| expiry.stamp)
 }
 
 /// Returns true if the owner has found the generation `joins` live through an entry that `delta` replaces.

@@ -25,6 +25,7 @@ use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Traffic;
 use crate::node::replica::DotAllocator;
+use crate::node::replica::misplaced::EntryHeld;
 use crate::node::shortcuts::Shortcut;
 use crate::node::types::facts::{Facts, Reach};
 use crate::node::types::generation::TargetGeneration;
@@ -463,6 +464,16 @@ impl Coordinator {
         let strays = &mut strays.clone();
         strays.beside.retain(|entry| !is_barred(entry.life));
         let wall_ms = cx.now.wall_ms;
+        // A move would put the write after the later ones. For example, a `DEL` that overtakes a `SADD` must remove its member.
+        let anchor = delta.basis.as_ref().and_then(|basis| basis.beside.as_ref()).filter(|_| strays.gone);
+        let as_of = cx.replica.as_of(cx.overlay, cx.now, running.partition)?;
+        let anchor = anchor.map(|anchor| cx.replica.held(cx.overlay, &delta.key, anchor, as_of)).transpose()?;
+        if anchor != Some(EntryHeld::Stands)
+            && !cx.replica.has_received_since(running.partition, running.started_us)
+            && relocate::is_overtaken(strays, delta, &here, &cx.replica.state(cx.overlay, running.partition)?.seen)
+        {
+            return Ok(None);
+        }
         let state = cx.replica.state(cx.overlay, running.partition)?;
         let knows = |dot| state.seen.contains(dot) || state.dead.contains(&dot);
         let is_provisional = |dot| self.leaning.holds(running.partition, dot);

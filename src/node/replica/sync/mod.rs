@@ -502,6 +502,7 @@ impl Replica {
         self.advance_log_start(overlay, partition, seen)?;
         self.open_id_gap(partition);
         self.state(overlay, partition)?.seen.join(seen);
+        self.received_us[partition.0 as usize] = self.unshared.now_us;
         self.doubt_serial_ids(partition, None);
         let state = self.state(overlay, partition)?;
         state.unsure = left;

@@ -173,6 +173,7 @@ impl Replica {
         own: OwnWrites,
     ) -> Result<(), StoreError> {
         self.agree(overlay, partition, head.agreed)?;
+        self.received_us[partition.0 as usize] = now.mono_us;
         let state = self.state(overlay, partition)?;
         state.seen.join(&head.seen);
         // The snapshot has no log entries, so a peer that lacks any of its dots needs a full sync too.
