@@ -146,7 +146,7 @@ fn is_garbage(row: &Row) -> bool {
     match row {
         Row::Register(register) => register.payload.is_none(),
         Row::Counter { tally, floor } => !tally_is_live(tally, floor),
-        Row::Retried(retried) => retried.removed,
+        Row::Retried(retried) => retried.is_void(),
         _ => false,
     }
 }
@@ -199,7 +199,11 @@ fn entries(path: &Path, row: &Row, wall_ms: u64) -> Vec<String> {
         }
         Row::Retried(retried) => {
             let dots: Vec<String> = retried.dots.iter().map(Dot::to_string).collect();
-            let removed = if retried.removed { ", removed" } else { "" };
+            let removed = match retried.removed {
+                true => ", removed",
+                false if retried.is_void() => ", superseded by a retry",
+                false => "",
+            };
             let op_id = path.op_id().map(|op_id| op_id.to_string()).unwrap_or_default();
             let tallied = if retried.linked().next().is_none() { "" } else { ", counted already" };
             vec![format!(

@@ -212,7 +212,8 @@ impl Object {
 
     /// Evaluates a retry's links to the tallies in `counter`, under this object's expiry rows.
     fn retry_state(&self, counter: &Object, path: &Path, retried: &Retried) -> RetryState {
-        let mut retry_state = RetryState { amount: retried.amount, is_live: !retried.removed, tallied: 0, outlived: 0 };
+        let mut retry_state =
+            RetryState { amount: retried.amount, is_live: !retried.is_void(), tallied: 0, outlived: 0 };
         for tally in retried.linked() {
             if tally == RESOLVED_LINK {
                 retry_state.tallied += 1;
@@ -230,8 +231,8 @@ impl Object {
             match tally_holds(held, floor, tally.counter) {
                 Holds::Live if is_outlived => retry_state.outlived += 1,
                 Holds::Live => retry_state.tallied += 1,
-                // Resetting a total that included the increment also removed the increment.
-                Holds::Removed if !is_outlived => retry_state.is_live = false,
+                // Resetting a total that included the increment also removed the increment, unless that copy was superseded.
+                Holds::Removed if !is_outlived && !retried.has_superseded_copies() => retry_state.is_live = false,
                 Holds::Removed | Holds::Nothing => {}
             }
         }
@@ -274,12 +275,27 @@ impl Object {
             for (path, retried) in self.retries(field, 0) {
                 let Some(op_id) = path.op_id() else { continue };
                 let is_added = repeated.get(&op_id).is_some_and(|repeated| repeated.times() > 0);
-                if is_added && self.times(path, retried) > 0 && are_tallied(path.generation()) {
+                let is_known = || self.has_superseded_copy(field, op_id);
+                if is_added && self.times(path, retried) > 0 && are_tallied(path.generation()) && !is_known() {
                     beside.push((op_id, path.clone()));
                 }
             }
         }
         beside
+    }
+
+    /// Returns true if a retry has superseded the copy of this increment in a tally, which may have been reset since.
+    fn has_superseded_copy(&self, field: Option<&[u8]>, op_id: OpId) -> bool {
+        let next_from = |generation| {
+            let from = Path::retry(field, generation, OpId([0; 16]));
+            let (path, _) = self.rows.range(&from..).next()?;
+            path.generation().filter(|_| path.component == from.component && path.field().as_deref() == field)
+        };
+        let next = |last: &Generation| next_from(Generation(last.0.checked_add(1)?));
+        std::iter::successors(next_from(Generation(0)), next).any(|generation| {
+            let row = self.rows.get(&Path::retry(field, generation, op_id));
+            matches!(row, Some(Row::Retried(link)) if link.has_superseded_copies() && link.linked().next().is_some())
+        })
     }
 
     /// Returns the TTL generation (expiry period of the key) in which a node's sum of its own increments includes the
@@ -301,6 +317,7 @@ impl Object {
         let (field, amount) = (path.field(), *amount);
         let at = match (self.generation_of(field.as_deref(), tally), path.op_id()) {
             (Some(generation), Some(op_id)) => Path::retry(field.as_deref(), generation, op_id),
+            (None, Some(op_id)) if self.has_superseded_copy(field.as_deref(), op_id) => return,
             _ => path.clone(),
         };
         let claim = || Row::Retried(Retried { dots: Vec::new(), amount, tallies: Vec::new(), removed: false });
@@ -448,7 +465,7 @@ impl Object {
                 tally: *tally,
                 floor: floor.filter(|floor| tally.is_some_and(|tally| floor.upto > tally.run)),
             }),
-            Row::Retried(retried) => (!retried.removed || self.times(path, retried) != 0).then(|| row.clone()),
+            Row::Retried(retried) => (!retried.is_void() || self.times(path, retried) != 0).then(|| row.clone()),
         }
     }
 

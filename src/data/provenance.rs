@@ -6,7 +6,7 @@
 //! | In | Stored as |
 //! |---|---|
 //! | an effect, a string, a field, a member or a flag | a dot in `removes` whose counter no writer can reach |
-//! | a retried increment | such a dot in `tallies`, for each attempt |
+//! | a retried increment | such a dot in `tallies`, for each attempt. [`SUPERSEDED`] is another dot that is no link. |
 //! | a sibling | a row of the variant `Field` at the sibling's path |
 //! | a tally | the upper bits of `added`, whose lower bits then count back from the tally's dot |
 
@@ -25,6 +25,10 @@ const IN_DOT: u64 = 1 << 55;
 const IN_TALLY: u64 = 1 << 63;
 const DISTANCE_BITS: u32 = 63 - TIME_BITS;
 const DISTANCE_MAX: u64 = (1 << DISTANCE_BITS) - 1;
+
+/// The link that marks the copies of an increment in one TTL generation as superseded by a retry in another. The marked row
+/// still subtracts them from their tallies, but adds nothing itself. It needs cluster version 10.
+pub(crate) const SUPERSEDED: Dot = Dot { incarnation: Incarnation(0), counter: u64::MAX };
 
 /// A 56-bit hash of an operation ID, which all attempts of the operation share. It is never 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -147,7 +151,21 @@ impl Tally {
 impl Retried {
     /// Returns the dots of the other attempts that have added this increment to a tally.
     pub(crate) fn linked(&self) -> impl Iterator<Item = Dot> {
-        self.tallies.iter().copied().filter(|dot| Provenance::of_dot(*dot).is_none())
+        self.tallies.iter().copied().filter(|dot| Provenance::of_dot(*dot).is_none() && *dot != SUPERSEDED)
+    }
+
+    /// Returns the time of the latest attempt that has written this row. A row that holds only links has none.
+    pub(crate) fn attempted_ms(&self) -> Option<u64> {
+        Provenance::among(&self.tallies).map(|attempt| attempt.written_ms)
+    }
+
+    pub(crate) fn has_superseded_copies(&self) -> bool {
+        self.tallies.contains(&SUPERSEDED)
+    }
+
+    /// Returns true if the row adds nothing to its counter, and at most subtracts the copies in its linked tallies.
+    pub(crate) fn is_void(&self) -> bool {
+        self.removed || self.has_superseded_copies() && self.attempted_ms().is_none()
     }
 
     /// Takes the provenances from an effect's `removes`.

@@ -436,9 +436,9 @@ async fn two_nodes_are_of_other_clusters_only_if_both_have_an_id_and_the_ids_dif
         bind_as(identity, NetOptions::default())
     };
     for (dialling, accepting, expected) in [
-        (Some(1), Some(1), Protocol::PeerV9),
-        (None, Some(1), Protocol::PeerV9),
-        (Some(1), None, Protocol::PeerV9),
+        (Some(1), Some(1), Protocol::PeerV10),
+        (None, Some(1), Protocol::PeerV10),
+        (Some(1), None, Protocol::PeerV10),
         (Some(1), Some(2), Protocol::OtherCluster),
         (Some(0), Some(2), Protocol::OtherCluster),
     ] {
@@ -465,7 +465,7 @@ async fn each_pair_negotiates_its_newest_protocol_and_finalization_shuts_out_ver
     assert_eq!(negotiated(&client, &old, &old_addr).await, Protocol::ClientV5);
 
     b.identity().refuse_peers_below(6);
-    assert_eq!(negotiated(&a, &b, &addr).await, Protocol::PeerV9);
+    assert_eq!(negotiated(&a, &b, &addr).await, Protocol::PeerV10);
     assert_eq!(negotiated(&client, &b, &addr).await, Protocol::ClientV9);
     assert_eq!(negotiated(&old_client, &b, &addr).await, Protocol::ClientV5);
     let (sink, _events) = Recorder::new();

@@ -2,7 +2,7 @@
 //!
 //! The protocol versions of links have the same numbers. A capability never moves, because released nodes rely on its version.
 
-use super::record::{OUTCOMES_VERSION, PROVENANCE_VERSION, RECORD_VERSION, SNAPSHOTS_VERSION};
+use super::record::{OUTCOMES_VERSION, PROVENANCE_VERSION, RECORD_VERSION, SNAPSHOTS_VERSION, WHOLE_EFFECTS_VERSION};
 
 macro_rules! capabilities {
     ($($version:ident { $($name:ident: $meaning:literal,)+ })+) => {
@@ -94,6 +94,9 @@ capabilities! {
         Feed: "Clients can follow the change feed.",
         EncryptedBackups: "A backup can be encrypted.",
         Witnesses: "A node asks other members whether it has been replaced.",
+    }
+    WHOLE_EFFECTS_VERSION {
+        SupersededIncrements: "The retry of an increment supersedes an earlier attempt in another TTL generation.",
     }
 }
 

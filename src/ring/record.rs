@@ -32,8 +32,10 @@ pub(crate) const SNAPSHOTS_VERSION: u16 = 7;
 pub(crate) const OUTCOMES_VERSION: u16 = 8;
 /// The cluster version in which entries record when they were written, and by which operation.
 pub(crate) const PROVENANCE_VERSION: u16 = 9;
+/// The cluster version in which an operation has one whole effect, although it has several attempts or several writes.
+pub(crate) const WHOLE_EFFECTS_VERSION: u16 = 10;
 /// The newest cluster (protocol) version that this program supports.
-pub(crate) const LATEST_VERSION: u16 = PROVENANCE_VERSION;
+pub(crate) const LATEST_VERSION: u16 = WHOLE_EFFECTS_VERSION;
 
 /// A step of a layout change. A phase ends when every member that is not evicted (declared dead) has finished it, so
 /// the members are at most one phase apart. A write made in one phase reaches the owners that serve reads in the phases

@@ -10,7 +10,7 @@ use tidewater::admin::ClusterStatus;
 use super::{Cluster, http_get, until};
 
 /// The cluster version to which this build finalizes.
-pub const LATEST_VERSION: u64 = 9;
+pub const LATEST_VERSION: u64 = 10;
 
 impl Cluster {
     pub fn log(&self, number: u16) -> String {

@@ -72,6 +72,7 @@ fn new_seeds_of_every_aim_pass() {
                 "sim_finalized_from_6",
                 "sim_finalized_from_7",
                 "sim_finalized_from_8",
+                "sim_finalized_from_9",
             ],
             Aim::Feed => &["sim_redis_answers"],
             Aim::ListMoves => &["sim_other_answers", "sim_phase_switch"],

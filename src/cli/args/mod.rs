@@ -501,7 +501,7 @@ mod tests {
     fn version_is_one_line_for_scripts_and_keeps_its_phrases_in_a_terminal() {
         let [table, line] = version_texts();
         let (oldest, newest) =
-            ("(store format 6, protocol 5)", "after `upgrade finalize`: store format 11, protocol 9");
+            ("(store format 6, protocol 5)", "after `upgrade finalize`: store format 12, protocol 10");
         assert_eq!(line, format!("{} {oldest}; {newest}", env!("CARGO_PKG_VERSION")));
         assert_eq!(table.lines().next(), Some(env!("CARGO_PKG_VERSION")));
         assert!(table.contains(oldest) && table.ends_with(newest), "{table}");

@@ -189,7 +189,7 @@ async fn only_an_admin_stages_and_runs_and_any_client_reads() {
     assert_eq!(site.call(&config, AdminRequest::Run(Command::Finalize)).await, AdminReply::Done);
     n1.stop().await.unwrap();
     let _n1 = Host::start(&config).await.unwrap();
-    assert!(marker().contains("format = 11"));
+    assert!(marker().contains("format = 12"));
     assert_eq!(site.until(&config, |_| true).await.record.version, LATEST_VERSION);
 }
 

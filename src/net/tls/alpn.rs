@@ -4,15 +4,16 @@
 //!
 //! | String | Offered by | If it is selected |
 //! |---|---|---|
-//! | `tidewater/9 node ORIGIN cluster ID` | nodes that know their cluster's ID | a peer link of version 9 |
-//! | `tidewater/9 node ORIGIN cluster` | nodes that know their cluster's ID | the link is refused: the IDs differ |
-//! | `tidewater/9 node ORIGIN` | nodes | a peer link of version 9; at least one node has no ID yet |
+//! | `tidewater/10 node ORIGIN cluster ID` | nodes that know their cluster's ID | a peer link of version 10 |
+//! | `tidewater/10 node ORIGIN cluster` | nodes that know their cluster's ID | the link is refused: the IDs differ |
+//! | `tidewater/10 node ORIGIN` | nodes | a peer link of version 10; at least one node has no ID yet |
+//! | the same three with `tidewater/9` | nodes, up to cluster version 9 | the same, for version 9 |
 //! | the same three with `tidewater/8` | nodes, up to cluster version 8 | the same, for version 8 |
 //! | `tidewater/7 node ORIGIN` | nodes, up to cluster version 7 | a peer link of version 7 |
 //! | `tidewater/6 node ORIGIN` | nodes, up to cluster version 6 | a peer link of version 6 |
 //! | `tidewater/5 layout HASH` | nodes, at cluster version 5 | a peer link of version 5 |
 //! | `tidewater/5 layout` | nodes | the link is refused: the nodes have no layout or version in common |
-//! | `tidewater/9` | nodes and clients | a client link of version 9 |
+//! | `tidewater/9` | nodes and clients | a client link of version 9, to which version 10 adds nothing |
 //! | `tidewater/8` | nodes and clients | a client link of version 8 |
 //! | `tidewater/7` | nodes and clients | a client link of version 7 |
 //! | `tidewater/6` | nodes and clients | a client link of version 6 |
@@ -35,6 +36,7 @@ pub(crate) enum Protocol {
     PeerV7,
     PeerV8,
     PeerV9,
+    PeerV10,
     /// A connection between nodes of two clusters with the same first layout. The accepting node must refuse it.
     OtherCluster,
     ClientV5,
@@ -49,8 +51,8 @@ pub(crate) enum Protocol {
 }
 
 /// The protocols of links between members, most preferred first.
-const PEER_PROTOCOLS: [Protocol; 5] =
-    [Protocol::PeerV9, Protocol::PeerV8, Protocol::PeerV7, Protocol::PeerV6, Protocol::PeerV5];
+const PEER_PROTOCOLS: [Protocol; 6] =
+    [Protocol::PeerV10, Protocol::PeerV9, Protocol::PeerV8, Protocol::PeerV7, Protocol::PeerV6, Protocol::PeerV5];
 
 impl Protocol {
     pub(crate) fn is_peer(self) -> bool {
@@ -63,7 +65,8 @@ impl Protocol {
             Self::PeerV6 | Self::ClientV6 => 6,
             Self::PeerV7 | Self::ClientV7 => 7,
             Self::PeerV8 | Self::ClientV8 => 8,
-            Self::PeerV9 | Self::ClientV9 | Self::OtherCluster => 9,
+            Self::PeerV9 | Self::ClientV9 => 9,
+            Self::PeerV10 | Self::OtherCluster => 10,
         }
     }
 

@@ -3,7 +3,8 @@
 //! A retried increment can be stored twice: the first attempt inside a tally (one incarnation's running total), and the
 //! retry in its own row under the operation ID. A replica that knows both writes a mutation that links them, so that
 //! the increment counts once. The link goes into the tally's TTL generation, because the two attempts may have seen
-//! different values and landed in different generations.
+//! different values and landed in different generations. A later retry in another generation also supersedes the tally's
+//! copy, because its client may have given only the retry's generation a TTL.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +20,10 @@ use crate::data::mutation::{Effect, Mutation};
 use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::path::{Component, Path, field_prefix, key_prefix, parse_row_key, row_key};
-use crate::data::row::{Generation, Holds, Put, Row, tally_holds, tally_value};
+use crate::data::provenance::SUPERSEDED;
+use crate::data::row::{Generation, Holds, Put, Retried, Row, Tally, tally_holds, tally_value};
 use crate::node::injected_bugs::InjectedBug;
+use crate::ring::capability::Capability;
 use crate::storage::{Space, StoreError};
 use crate::wire::increments::Increments;
 use crate::wire::message::Scope;
@@ -108,9 +111,11 @@ impl Replica {
             Some(generation) => generation,
             // The entry was trimmed from the log, so find the generation from the tally rows.
             None => {
-                let field = path.field();
-                let known = tallies(overlay, &key_prefix(partition, key), field.as_deref())?;
-                known.generation_of(field.as_deref(), tally).unwrap_or(own)
+                let (prefix, field) = (key_prefix(partition, key), path.field());
+                match tallies(overlay, &prefix, field.as_deref())?.generation_of(field.as_deref(), tally) {
+                    Some(generation) => generation,
+                    None => generation_of_link(overlay, &prefix, field.as_deref(), op_id, tally)?.unwrap_or(own),
+                }
             }
         };
         Ok(Some(Duplicate { path: path.clone(), tally, life: generation }))
@@ -120,8 +125,8 @@ impl Replica {
     /// it, so that the increment counts once. The link is an ordinary replicated mutation, so replicas that cannot
     /// detect the duplicate learn of it; several replicas may write the same link.
     ///
-    /// If the retry was removed, the tally's copy is removed too. Otherwise a deleted counter would reappear with the
-    /// value 0.
+    /// If the retry was removed, or supersedes the tally's copy, a tally with nothing but such copies is reset. Otherwise a
+    /// deleted or expired counter would reappear with the value 0.
     fn link_duplicates(
         &mut self,
         overlay: &mut Overlay,
@@ -142,37 +147,41 @@ impl Replica {
                 _ => None,
             };
             let at = Path::retry(field.as_deref(), generation, op_id);
-            let (mut is_linked, mut is_removed) = (retried.tallies.contains(&tally), retried.removed);
-            if at != path {
-                // The tally is in another generation, where a link is needed only while the increment is live in it.
-                if held.is_none() {
-                    continue;
-                }
-                let link = match get_row(overlay, &row_key(&prefix, &at))? {
-                    Some(Row::Retried(link)) => Some(link),
-                    _ => None,
-                };
-                is_linked = link.as_ref().is_some_and(|link| link.tallies.contains(&tally));
-                is_removed = link.is_some_and(|link| link.removed);
+            let link = match get_row(overlay, &row_key(&prefix, &at))? {
+                // If the tally is in another generation, a link is needed there only while the increment is live in it.
+                _ if at != path && held.is_none() => continue,
+                Some(Row::Retried(link)) => Some(link),
+                _ => None,
+            };
+            let has_link = |dot| link.as_ref().is_some_and(|link| link.tallies.contains(&dot));
+            let supersedes = match held {
+                Some(held) if at != path => self.is_later_attempt(overlay, key, &retried, (held, tally))?,
+                _ => false,
+            };
+            let is_void = retried.removed || supersedes || at == path && retried.is_void();
+            let (amount, mut reset) = (retried.amount, None);
+            if let Some(held) = held.filter(|_| is_void)
+                && (held.holds_only(tally.counter) || self.has_only_void(overlay, key, &counted, (&at, amount))?)
+            {
+                reset = Some(Put::Floor { upto: held.dot.counter, total: held.total });
             }
             let mut effects = Vec::new();
             let mut put = |path: &Path, put: Put| {
                 effects.push(Effect { path: path.clone(), removes: Vec::new(), put: Some(put) });
             };
-            match held.filter(|_| retried.removed) {
-                Some(held)
-                    if held.holds_only(tally.counter)
-                        || self.has_only_removed(overlay, key, &counted, (&at, retried.amount))? =>
-                {
-                    put(&counted, Put::Floor { upto: held.dot.counter, total: held.total });
-                    // The reset removes the whole tally, so its generation needs no link.
-                    is_linked |= at != path;
-                }
-                Some(_) if !is_removed => put(&at, Put::RetriedRemoved { amount: retried.amount }),
-                _ => {}
+            // The mark comes first, so that no replica takes the link or the reset for the increment's only state.
+            if supersedes && !has_link(SUPERSEDED) {
+                put(&at, Put::RetriedTallied { amount, tally: SUPERSEDED });
             }
-            if !is_linked {
-                put(&at, Put::RetriedTallied { amount: retried.amount, tally });
+            // The reset of a removed increment removes the whole tally, so another generation needs no link.
+            let needs_link = reset.is_none() || supersedes || at == path;
+            if let Some(reset) = reset {
+                put(&counted, reset);
+            } else if held.is_some() && retried.removed && !link.as_ref().is_some_and(|link| link.removed) {
+                put(&at, Put::RetriedRemoved { amount });
+            }
+            if needs_link && !has_link(tally) {
+                put(&at, Put::RetriedTallied { amount, tally });
             }
             if effects.is_empty() {
                 continue;
@@ -184,9 +193,27 @@ impl Replica {
         Ok(())
     }
 
-    /// Returns true if nothing remains of the tally at `counted` without its copies of removed retries. One of those has its link
+    /// Returns true if `retried` holds a live attempt that followed the one with the dot `tally` in the total `held`. A client's
+    /// own operation ID can also reach a tally in its last attempt.
+    fn is_later_attempt(
+        &self,
+        overlay: &Overlay,
+        key: &Key,
+        retried: &Retried,
+        (held, tally): (Tally, Dot),
+    ) -> Result<bool, StoreError> {
+        if retried.removed || !Capability::SupersededIncrements.is_in(self.cluster_version) {
+            return Ok(false);
+        }
+        let logged_ms = log_entry(overlay, self.partition_of(key), tally)?.map(|entry| entry.made.wall_ms());
+        let last_ms = held.provenance().map(|last| last.written_ms);
+        let counted_ms = logged_ms.into_iter().chain(last_ms).min();
+        Ok(counted_ms.is_some() && retried.attempted_ms() >= counted_ms)
+    }
+
+    /// Returns true if nothing remains of the tally at `counted` without its removed or superseded copies. One of those has its link
     /// at `at`. For example, a `DEL` has reset the tally's older increments, and removed the retry of its last one.
-    fn has_only_removed(
+    fn has_only_void(
         &mut self,
         overlay: &Overlay,
         key: &Key,
@@ -199,7 +226,7 @@ impl Replica {
         let is_inside = |dot: Dot| tally.is_some_and(|it| it.dot.incarnation == dot.incarnation) && total.holds(dot);
         let links = rows.iter().filter(|(path, _)| *path != at && path.generation() == counted.generation());
         let removed = links.filter_map(|(_, row)| match row {
-            Row::Retried(link) if link.removed && link.linked().any(is_inside) => Some(link.amount),
+            Row::Retried(link) if link.is_void() && link.linked().any(is_inside) => Some(link.amount),
             _ => None,
         });
         Ok(removed.fold(amount, Decimal::saturating_add) == tally_value(tally, floor))
@@ -303,6 +330,23 @@ fn retry_generations(overlay: &Overlay, prefix: &[u8], field: Option<&[u8]>) -> 
         next = generation.and_then(|generation| generation.0.checked_add(1)).map(Generation);
     }
     Ok(generations)
+}
+
+/// Returns the TTL generation in which the increment `op_id` is already linked to `tally`.
+fn generation_of_link(
+    overlay: &Overlay,
+    prefix: &[u8],
+    field: Option<&[u8]>,
+    op_id: OpId,
+    tally: Dot,
+) -> Result<Option<Generation>, StoreError> {
+    for generation in retry_generations(overlay, prefix, field)? {
+        let row = get_row(overlay, &row_key(prefix, &Path::retry(field, generation, op_id)))?;
+        if matches!(row, Some(Row::Retried(link)) if link.tallies.contains(&tally)) {
+            return Ok(Some(generation));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns all of a counter's tally rows (each is one node's sum of its own increments), expired or not. `field` is the

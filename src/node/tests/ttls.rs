@@ -7,6 +7,7 @@ use super::{Cluster, ROUND_TRIP_US, put, text};
 use crate::data::consistency::Consistency;
 use crate::data::decimal::Decimal;
 use crate::data::op::{Condition, DeadlineCondition, Op, Reply, Request, SetExpiry};
+use crate::data::sorted::{self, Position, ScoreRule, Selection, SortedOp};
 use crate::data::terms::Terms;
 use crate::node::event::{Event, News};
 use crate::node::injected_bugs::InjectedBug;
@@ -123,6 +124,71 @@ fn a_retried_increment_that_outlives_its_first_attempt_counts_once() {
             }
             assert_eq!(cluster.run(0, "k", Op::Delete), Reply::Bool(true));
             cluster.collects_everything();
+        }
+    }
+}
+
+/// An increment, a read, and the reply to that read after a number of increments.
+type Counter = (Op, Op, fn(u8) -> Reply);
+
+fn counters() -> [Counter; 3] {
+    let by = Decimal::from_integer(1);
+    let of_member = SortedOp::Increment { member: "m".into(), by: 1.0, rule: ScoreRule::ALWAYS }.into_op();
+    let range = SortedOp::Range { selection: Selection::lowest(9) }.into_op();
+    [
+        (Op::Increment { by, integer: true }, Op::Get, |count| text(&count.to_string())),
+        (Op::HashIncrement { field: "f".into(), by, integer: true }, Op::HashAll, |count| {
+            Reply::Pairs(vec![("f".into(), count.to_string().into())])
+        }),
+        (of_member, range, |count| Reply::Pairs(sorted::pairs(vec![Position::new(count.into(), "m".into())]))),
+    ]
+}
+
+/// Starts a rate limiter's second window twice: at the first owner, which is not heard and then cut off, and at the second.
+fn window_started_twice(increment: &Op) -> Cluster {
+    let mut cluster = Cluster::of(&["z"; 4], 1);
+    cluster.run(0, "k", increment.clone());
+    cluster.expire_after(0, 50);
+    cluster.tick(100);
+    cluster.run_twice(increment.clone()).result.unwrap();
+    cluster.isolate(Some(0));
+    cluster
+}
+
+#[test]
+fn an_increment_expires_with_its_last_attempt() {
+    for (increment, read, total) in counters() {
+        for (ttl_ms, later) in [(500, 0), (500, 2), (60_000, 0), (60_000, 2)] {
+            let mut cluster = window_started_twice(&increment);
+            cluster.expire_after(1, ttl_ms);
+            (0..later).for_each(|_| drop(cluster.run(0, "k", increment.clone())));
+            cluster.wait(1);
+            cluster.heal();
+            if ttl_ms > 500 {
+                cluster.each_owner_answers(&read, &total(1 + later));
+                assert_eq!(cluster.run(1, "k", read.clone()), total(1 + later));
+                cluster.wait(60);
+            }
+            if later > 0 {
+                cluster.each_owner_answers(&read, &total(later));
+                cluster.run(0, "k", Op::Delete);
+            }
+            cluster.each_owner_answers(&Op::Exists, &Reply::Bool(false));
+            cluster.collects_everything();
+        }
+    }
+}
+
+#[test]
+fn a_superseded_attempt_leaves_the_retry_counted_for_good() {
+    for (increment, read, total) in counters() {
+        let mut cluster = window_started_twice(&increment);
+        cluster.heal();
+        for count in 1..=3 {
+            cluster.each_owner_answers(&read, &total(count));
+            assert_eq!(cluster.run(1, "k", read.clone()), total(count));
+            cluster.run(0, "k", increment.clone());
+            (0..500).for_each(|_| cluster.tick(1_000));
         }
     }
 }

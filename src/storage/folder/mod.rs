@@ -41,7 +41,9 @@ use thiserror::Error;
 use super::wipe::WIPE;
 use crate::data::collect::CollectTree;
 use crate::data::id::{Incarnation, hash64};
-use crate::ring::record::{OUTCOMES_VERSION, PROVENANCE_VERSION, RECORD_VERSION, SNAPSHOTS_VERSION};
+use crate::ring::record::{
+    OUTCOMES_VERSION, PROVENANCE_VERSION, RECORD_VERSION, SNAPSHOTS_VERSION, WHOLE_EFFECTS_VERSION,
+};
 pub(crate) use restore::RestoreFolder;
 
 /// The on-disk format of a new data directory, which the first release reads too.
@@ -54,10 +56,12 @@ pub(crate) const FORMAT_WITH_RECORD: u64 = 7;
 pub(crate) const FORMAT_WITH_INTERVALS: u64 = 8;
 /// The format of a directory whose cluster has finalized version 8. Its stored replies identify their commands.
 const FORMAT_WITH_OUTCOMES: u64 = 9;
-/// The first format of cluster version 9, whose entries have a provenance. A start raises it to the latest one.
+/// The first format of cluster version 9, whose entries have a provenance. A start raises it to the next one.
 pub(crate) const FORMAT_WITH_PROVENANCE: u64 = 10;
 /// The format of a directory whose cluster has finalized version 9. Its log has records that hold several entries.
-pub(crate) const LATEST_FORMAT: u64 = 11;
+const FORMAT_WITH_LOG_RECORDS: u64 = 11;
+/// The format of a directory whose cluster has finalized version 10. Its counters may mark an increment as superseded.
+pub(crate) const LATEST_FORMAT: u64 = 12;
 
 /// Returns the format of a data directory whose cluster runs at this version.
 pub(crate) fn format_at(cluster_version: u16) -> u64 {
@@ -66,7 +70,8 @@ pub(crate) fn format_at(cluster_version: u16) -> u64 {
         RECORD_VERSION => FORMAT_WITH_RECORD,
         SNAPSHOTS_VERSION => FORMAT_WITH_INTERVALS,
         OUTCOMES_VERSION => FORMAT_WITH_OUTCOMES,
-        PROVENANCE_VERSION.. => LATEST_FORMAT,
+        PROVENANCE_VERSION => FORMAT_WITH_LOG_RECORDS,
+        WHOLE_EFFECTS_VERSION.. => LATEST_FORMAT,
     }
 }
 

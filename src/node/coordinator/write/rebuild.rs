@@ -97,6 +97,7 @@ fn puts(path: &Path, row: &Row) -> Option<Vec<(Dot, Put)>> {
             tally.into_iter().chain(floor).collect()
         }
         // The receiver skips dots that it has already applied, so every dot must carry the whole row.
+        Row::Retried(retried) if retried.has_superseded_copies() => return None,
         Row::Retried(retried) => {
             let amount = retried.amount;
             let put = match (&retried.linked().collect::<Vec<_>>()[..], retried.removed) {

@@ -309,7 +309,7 @@ pub(super) fn generation_part(path: &Path, row: &Row, generation: Generation) ->
         }
         Row::Retried(retried) => {
             let dots = if path.generation() == Some(generation) { row.dots() } else { Vec::new() };
-            (dots, false, true, !retried.removed)
+            (dots, false, true, !retried.is_void())
         }
         Row::Births(births) => (
             births.iter().filter(|birth| birth.life == generation).map(|birth| birth.dot).collect(),

@@ -152,7 +152,7 @@ impl Replica {
                 (strips || !tally_is_live(tally, &Some(*floor)))
                     .then(|| clock_ms + self.retry_window_ms(partition, *tally, floor.upto))
             }
-            Row::Retried(retried) => retried.removed.then_some(clock_ms + self.op_id_window_ms),
+            Row::Retried(retried) => retried.is_void().then_some(clock_ms + self.op_id_window_ms),
             _ => None,
         }
     }
@@ -457,7 +457,7 @@ impl Replica {
                 }
                 NoteAction::Delete
             }
-            Row::Retried(retried) if retried.removed => {
+            Row::Retried(retried) if retried.is_void() => {
                 let (Some(generation), Some(op_id)) = (path.generation(), path.op_id()) else {
                     return Ok(NoteAction::Delete);
                 };
