@@ -73,6 +73,7 @@ pub(crate) mod rollout;
 pub mod scan;
 pub(crate) mod scheduler;
 pub(crate) mod script_cache;
+pub(crate) mod script_pops;
 pub mod scrub;
 pub(crate) mod serial;
 pub(crate) mod session;

@@ -97,6 +97,7 @@ capabilities! {
     }
     WHOLE_EFFECTS_VERSION {
         SupersededIncrements: "The retry of an increment supersedes an earlier attempt in another TTL generation.",
+        BundledPops: "A bundle can pop, and its driver recovers the elements if the outcome is unknown.",
     }
 }
 

@@ -6,6 +6,8 @@
 //!
 //! The node repeats the pop instead of cancelling it. An owner may have taken an element just before it was cut off, so the
 //! outcome stays unknown until that owner answers again.
+//!
+//! The pops in a bundle are recovered in the same way. Those of a script are first looked up (`node::script_pops`).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,6 +27,7 @@ use crate::host::telemetry::key_text;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::removal_notes::{ExpiryNote, PoppedElements, removals_key};
 use crate::node::replies::{ReplyRow, StoredReply};
+use crate::node::script_pops::ScriptPop;
 use crate::ring::capability::Capability;
 
 /// The pause after a failed request.
@@ -157,6 +160,49 @@ impl OpenPop {
             tracing::error!(key = key_text(&self.request.key.bytes), %error, "a pop was neither delivered nor put back");
         }
     }
+}
+
+/// Puts back the elements of a bundle's pops, whose client has got an error. `pops` are their first attempts, in order.
+pub(super) async fn recover_bundled(sender: Sender, pops: Vec<Request>, permits: Arc<Semaphore>) {
+    for mut request in pops.into_iter().rev() {
+        let (Some(source), Ok(permit)) = (Source::of(&request.op), permits.clone().acquire_owned().await) else {
+            continue;
+        };
+        request.remember = true;
+        request.repeat_after_unknown();
+        OpenPop { sender: sender.clone(), request, source, _permit: permit }.recover().await;
+    }
+}
+
+/// Like [`recover_bundled`], for the script that the request `bundle` has carried. That request cannot run after `deadline_us`.
+pub(super) async fn recover_script(sender: Sender, bundle: Request, deadline_us: u64, permits: Arc<Semaphore>) {
+    let (Some(op_id), Ok(permit)) = (bundle.op_id, permits.clone().acquire_owned().await) else { return };
+    let list = find_list(&sender, ScriptPop::list_key(&bundle.key, op_id), deadline_us).await;
+    drop(permit);
+    let pops = list.and_then(|list| ScriptPop::decode_list(&list)).unwrap_or_default();
+    let first_attempt = |ScriptPop { key, op, op_id }| Request { key, op, op_id, ..bundle.clone() };
+    recover_bundled(sender, pops.into_iter().map(first_attempt).collect(), permits).await;
+}
+
+/// Reads the list of a script's pops until an owner has it, or until all owners lack it after `deadline_us`.
+async fn find_list(sender: &Sender, key: Key, deadline_us: u64) -> Option<Bytes> {
+    let (until_us, mut pause) = (clock::mono_us() + RECOVERY_US, RETRY_PAUSE);
+    while clock::mono_us() < until_us {
+        let (view, is_final) = (sender.backend.member()?.view(), clock::mono_us() > deadline_us);
+        let owners = view.owners(view.partition_of(&key.bytes));
+        let up = owners.filter(|owner| view.is_up(*owner)).count();
+        let asks_all = is_final && up == view.owner_count();
+        let read = if asks_all { Level::All } else { Level::Count(up.clamp(1, view.owner_count() / 2 + 1) as u8) };
+        let consistency = Consistency { read, owners_only: true, ..Consistency::default() };
+        let request = Request { consistency, ..Request::new(key.clone(), Op::Get) };
+        match sender.backend.submit(request, &Arc::default()).await.result {
+            Ok(Reply::Value(list)) if list.is_some() || asks_all => return list,
+            Err(error) if !error.retryable() => break,
+            _ => runtime::sleep(pause).await,
+        }
+        pause = (pause * 2).min(RETRY_PAUSE * 8);
+    }
+    None
 }
 
 /// Reads stored replies and notes from all owners, or from a majority once that has failed.

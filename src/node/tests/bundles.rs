@@ -12,6 +12,7 @@ use crate::data::terms::Terms;
 use crate::node::coordinator::unit::bundle::{Interpreter, Wave};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{RequestTicket, ShardOptions};
+use crate::ring::record::PROVENANCE_VERSION;
 use crate::wire::bundle::{Bundle, COMMANDS_MAX, Command, Decline, Turn, Verdict, Work};
 use crate::wire::unit::{Action, Claim, Envelope, LockId, Place};
 
@@ -25,6 +26,10 @@ fn append() -> Op {
 
 fn add(member: &'static str) -> Op {
     Op::SetAdd { members: vec![member.into()] }
+}
+
+fn pop() -> Op {
+    Op::SetPick { count: 1, repeat: false, remove: true, seed: 0 }
 }
 
 fn replies<const N: usize>(replies: [Reply; N]) -> Verdict {
@@ -147,11 +152,10 @@ fn the_commands_run_in_order_and_past_their_own_errors() {
 
 #[test]
 fn a_rollback_leaves_no_dot_or_row() {
-    let pop = Op::SetPick { count: 1, repeat: false, remove: true, seed: 0 };
     for (bug, last, reason) in [
         (InjectedBug::None, vec![("far", Op::Get)], Decline::Unfit),
         (InjectedBug::None, vec![(NEAR, Op::Get); COMMANDS_MAX], Decline::Unfit),
-        (InjectedBug::None, vec![("k", add("new")), ("k", pop)], Decline::Unfit),
+        (InjectedBug::None, vec![("k", add("new")), ("k", pop()), ("far", Op::Get)], Decline::Unfit),
         (InjectedBug::None, vec![("{k}held", Op::Get)], Decline::NotNow),
         (InjectedBug::RollbacksKeepDots, vec![("far", Op::Get)], Decline::Unfit),
     ] {
@@ -295,13 +299,13 @@ fn a_script_fails_if_a_write_reaches_too_few_owners() {
 }
 
 #[test]
-fn a_script_that_pops_is_declined_and_takes_no_element() {
+fn below_cluster_version_10_a_script_that_pops_is_declined_and_takes_no_element() {
     for (driver, next) in [(0, Op::Get), (0, put("started")), (1, Op::Get), (1, put("started"))] {
         let mut cluster = Cluster::distant();
+        cluster.set_version(PROVENANCE_VERSION);
         cluster.run(0, "k", add("job"));
         cluster.wait(1);
-        let pop = Op::SetPick { count: 1, repeat: false, remove: true, seed: 0 };
-        let ticket = cluster.send_script_from(driver, vec![("k", pop), (NEAR, next)]);
+        let ticket = cluster.send_script_from(driver, vec![("k", pop()), (NEAR, next)]);
         assert_eq!(cluster.verdict(ticket), Verdict::Declined(Decline::Unfit));
         assert_eq!(cluster.run(0, "k", Op::SetMembers), Reply::Members(vec!["job".into()]));
         assert_eq!(cluster.run(0, NEAR, Op::Get), Reply::Value(None));

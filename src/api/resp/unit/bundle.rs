@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::order::{Order, has_policy};
+use super::route::Routed;
 use super::runner::Runner;
 use super::step::{ReadyCommand, Work};
 use crate::api::backend::{Backend, Capabilities, has_bug};
@@ -15,8 +16,9 @@ use crate::api::resp::keys::paged_stream::Paged;
 use crate::api::resp::keys::{paged_read, paged_removal};
 use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::pop::Source;
-use crate::api::resp::protocol::outcome::{Answer, ErrorReply, cluster_failure};
+use crate::api::resp::protocol::outcome::{Answer, ErrorReply};
 use crate::api::resp::pubsub;
+use crate::api::resp::recovery::{recover_bundled, recover_script};
 use crate::data::choices::Choices;
 use crate::data::consistency::{Level, Receipt};
 use crate::data::op::{Key, Op, Outcome, Request, RequestError, Response};
@@ -93,7 +95,7 @@ impl Runner {
             step.order == Order::Eventual && step.guarantees.promise().is_none() && step.guarantees.if_equal.is_none();
         // The owner confirms nothing at level `one`, nor for a possible retry.
         let is_confirmed = step.terms.consistency.read != Level::Count(1) && step.terms.op_id.is_none();
-        let is_single = Source::of(op).is_none()
+        let is_single = (Source::of(op).is_none() || self.backend.has(Capability::BundledPops))
             && Paged::of(op) != Some(Paged::Group)
             && !(op.is_read() && paged_read::is_whole(op));
         let may_run = self.backend.has(Capability::Bundles)
@@ -144,10 +146,14 @@ impl Runner {
         let Some((key, node)) = work.keys().next().cloned().zip(self.backend.member()) else {
             return (declined, Receipt::default());
         };
+        let is_script = matches!(work, bundle::Work::Script { .. });
         let mut request = action_request(key, Action::Bundle(Box::new(Bundle { turn, work })), terms.options);
         (request.op_id, request.fresh, request.remember) =
             ((!request.op.is_read()).then(|| self.backend.op_id()), true, false);
-        let (fallback, hung_up) = (terms.fallback, Arc::default());
+        let (fallback, hung_up, deadline_us) = (terms.fallback, Arc::default(), mono_us() + request.timeout_us);
+        let Request { ref key, consistency, timeout_us, op_id, .. } = request;
+        let script =
+            is_script.then(|| Request { consistency, timeout_us, op_id, ..Request::new(key.clone(), Op::Exists) });
         let (Response { result, receipt }, _) =
             node.submit_terms(request, Terms { fallback, ..Terms::default() }, &hung_up).await;
         if fallback.is_some() && result.is_ok() && receipt.is_degraded() {
@@ -158,7 +164,20 @@ impl Runner {
             Err(error) if error.outcome() == Outcome::Unknown => Err(error),
             Err(_) => declined,
         };
+        if let Some(script) = script
+            && matches!(verdict, Err(_) | Ok(Verdict::Script { failure: Some(_), .. }))
+            && self.backend.has(Capability::BundledPops)
+        {
+            let Routed { sender, pops, .. } = self.routed_on(terms);
+            runtime::spawn(recover_script(sender, script, deadline_us, pops));
+        }
         (verdict, receipt)
+    }
+
+    /// Returns the backend for the requests that follow a bundle with these terms.
+    fn routed_on(&self, BundleTerms { options, fallback }: BundleTerms) -> Routed {
+        let own = Choices { fallback: fallback.into(), ..Choices::exactly(options.consistency) };
+        self.routed(Guarantees { own, ..Guarantees::default() })
     }
 
     /// Returns the turn of a bundle at the first owner of `key` that answers.
@@ -303,8 +322,32 @@ impl Runner {
         sent: Sent,
         sent_us: u64,
     ) {
-        let (verdict, receipt) = sent;
-        let written = commands.iter().rposition(|command| !command.op.is_read()).map_or(0, |last| last + 1);
+        let numbers = Vec::from_iter(remaining.steps.iter().take(commands.len()).map(|(at, _)| *at));
+        let commands = commands.into_iter().zip(numbers).collect();
+        for (response, is_write) in self.settle(commands, self.next_terms(remaining), sent, sent_us).await {
+            let Some((
+                at,
+                ReadyCommand { work: Work::Plan(Plan::One(.., shape)) | Work::Timed(Plan::One(.., shape), ..), .. },
+            )) = remaining.steps.pop_front()
+            else {
+                unreachable!("the step has a request")
+            };
+            self.keep_receipt(response.receipt, 1, is_write);
+            let answer = shape.answer(response.result);
+            remaining.answers.push_back((at, answer));
+        }
+    }
+
+    /// Returns the response to each command of a bundle that may have run, and whether that command is a write. Each command comes with
+    /// its index in the transaction. This repeats a failed command on a dispensable key, and omits the final reads after a failure.
+    pub(super) async fn settle(
+        &self,
+        commands: Vec<(Command, usize)>,
+        terms: BundleTerms,
+        (verdict, receipt): Sent,
+        sent_us: u64,
+    ) -> Vec<(Response, bool)> {
+        let written = commands.iter().rposition(|(command, _)| !command.op.is_read()).map_or(0, |last| last + 1);
         let results = match verdict {
             Ok(Verdict::Results(results)) if results.len() == commands.len() => results,
             Ok(_) => vec![Err(RequestError::Protocol("a bundle got the wrong verdict".into())); written],
@@ -312,20 +355,21 @@ impl Runner {
         };
         // The first command that has failed, and the writes that have run only in their second attempts.
         let (mut failed, mut redone) = (None, Vec::<(usize, Key)>::new());
-        for (index, (Command { key, op, op_id, .. }, result)) in commands.into_iter().zip(results).enumerate() {
+        let (mut responses, mut open_pops) = (Vec::with_capacity(results.len()), Vec::new());
+        for (index, ((Command { key, op, op_id, .. }, at), result)) in commands.into_iter().zip(results).enumerate() {
             if failed.is_some() && index >= written {
-                return;
+                break;
             }
-            let (is_write, mut is_redone) = (!op.is_read(), false);
+            let (is_write, is_pop, mut is_redone) = (!op.is_read(), Source::of(&op).is_some(), false);
+            let first_attempt = || {
+                let request = execute::request(&self.backend, key.clone(), op.clone(), &terms.options, 0);
+                Request { op_id, remember: is_pop, ..request }
+            };
             let mut response = Response { result, receipt: receipt.clone() };
             let may_repeat = failed.is_none() && response.result.is_err();
-            let locks = self.locks.as_ref().filter(|locks| may_repeat && locks.route.is_dispensable(&key));
-            if let Some(locks) = locks.map(|locks| locks.route.clone()) {
-                let BundleTerms { options: terms, fallback } = self.next_terms(remaining);
-                let request = Request { op_id, ..execute::request(&self.backend, key.clone(), op, &terms, 0) };
-                let own = Choices { fallback: fallback.into(), ..Choices::exactly(terms.consistency) };
-                let routed = self.routed(Guarantees { own, ..Guarantees::default() });
-                response = Box::pin(routed.repeat(&locks, request, response, sent_us, &Arc::default())).await;
+            if let Some(locks) = self.locks.as_ref().filter(|locks| may_repeat && locks.route.is_dispensable(&key)) {
+                let (routed, hung_up) = (self.routed_on(terms), Arc::default());
+                response = Box::pin(routed.repeat(&locks.route, first_attempt(), response, sent_us, &hung_up)).await;
                 is_redone = is_write && response.result.is_ok() && !response.receipt.duplicate;
             }
             if is_write && response.result.is_ok() {
@@ -336,18 +380,17 @@ impl Runner {
                     response.result = Err(error);
                 }
             }
-            let Some((
-                at,
-                ReadyCommand { work: Work::Plan(Plan::One(.., shape)) | Work::Timed(Plan::One(.., shape), ..), .. },
-            )) = remaining.steps.pop_front()
-            else {
-                unreachable!("the step has a request")
-            };
+            if let Err(error) = &response.result {
+                open_pops.extend((is_pop && error.outcome() == Outcome::Unknown).then(first_attempt));
+                failed = failed.or(ErrorReply::from(error.clone()).is_cluster_failure().then_some(at));
+            }
             redone.extend(is_redone.then_some((at, key)));
-            self.keep_receipt(response.receipt, 1, is_write);
-            let answer = shape.answer(response.result);
-            failed = failed.or(cluster_failure(&answer).map(|_| at));
-            remaining.answers.push_back((at, answer));
+            responses.push((response, is_write));
         }
+        if !open_pops.is_empty() {
+            let Routed { sender, pops, .. } = self.routed_on(terms);
+            runtime::spawn(recover_bundled(sender, open_pops, pops));
+        }
+        responses
     }
 }

@@ -14,7 +14,6 @@ use crate::api::resp::cluster::node_info;
 use crate::api::resp::keys::{paged_read, paged_removal};
 use crate::api::resp::lua::{self, Failure, Job, Pool};
 use crate::api::resp::plan::{Many, Part, Plan};
-use crate::api::resp::pop::{Source, is_empty};
 use crate::api::resp::protocol::frame::{Frame, Version};
 use crate::api::resp::protocol::parser;
 use crate::api::resp::scripts::Venue;
@@ -269,16 +268,8 @@ impl Run<'_> {
             Op::HashLength => quick_length(Collection::Fields),
             op => paged_removal::failing_early(op),
         };
-        // `RENAME` pops the members of a sorted set that it has already copied.
-        let is_pop = Source::of(&op).is_some() && removals == Wave::First;
         let (is_addition, is_of_group) = (!op.only_removes(), is_group_op(&op));
-        let wave = if is_pop {
-            Wave::Second
-        } else if op.only_removes() {
-            removals
-        } else {
-            Wave::First
-        };
+        let wave = if op.only_removes() { removals } else { Wave::First };
         let Response { result, receipt } = (self.request)(key, op, wave)?;
         if is_write && result.is_ok() && !receipt.unchanged {
             self.result.writes += 1;
@@ -290,8 +281,6 @@ impl Run<'_> {
         match result {
             // The write may record that a message was sent, and the message would be lost with the bundle's reply.
             _ if is_write && !self.result.messages.is_empty() => None,
-            // Nobody could put these elements back if the reply were lost.
-            Ok(reply) if is_pop && !is_empty(&reply) => None,
             // The collection must be counted in pages.
             Ok(Reply::Value(None)) if is_count => None,
             Ok(reply) if is_of_group && matches!(GroupReply::of(&reply), Some(GroupReply::Partial { .. })) => None,

@@ -16,12 +16,12 @@ use crate::data::rerun::Rerun;
 use crate::data::row::{Put, Row};
 use crate::node::coordinator::errors::attempt_unknown;
 use crate::node::coordinator::request::InFlightRequest;
+use crate::node::coordinator::write::replicate::{encode_for_batch, send_to_owner};
 use crate::node::coordinator::{AWAITED_US, Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
 use crate::ring::capability::Capability;
 use crate::storage::StoreError;
-use crate::wire::message::{Body, Role};
 
 /// Every read of a key examines the markers whose operations may still be attempted. A node does not repeat a write to a key
 /// that has this many.
@@ -159,7 +159,7 @@ impl Coordinator {
     }
 
     /// Stores a delta that accompanies the request's write, and sends it to the holders without awaiting them.
-    pub(super) fn spread(
+    pub(in crate::node::coordinator) fn spread(
         &mut self,
         cx: &mut RequestContext,
         running: &InFlightRequest,
@@ -167,10 +167,9 @@ impl Coordinator {
     ) -> Result<(), StoreError> {
         let (delta, me, view) = (Arc::new(delta), cx.options.me, cx.view);
         if self.store_locally(cx, running, &delta, view.is_owner(running.partition, me))? {
+            let (encoded, ticket) = (encode_for_batch(cx, &delta), self.ticket());
             for node in view.holders(running.partition).filter(|node| *node != me && view.is_up(*node)) {
-                let body =
-                    Body::Replicate { ticket: self.ticket(), delta: delta.clone(), role: Role::Owner, sync: false };
-                self.send(cx, node, running.partition, body);
+                send_to_owner(cx.out, (node, running.partition, ticket), &delta, encoded.as_ref(), false);
             }
         }
         Ok(())

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::lock::Part;
 use super::moves::Moves;
 use super::trial::{Done, Ran};
+use crate::data::clock::Hlc;
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, Op, Reply, RequestError, Response};
 use crate::node::coordinator::confirm::confirmation::Confirmation;
@@ -19,9 +20,12 @@ use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::node::coordinator::write::build::StoredWrite;
 use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::replies::{expiring_string, until_ms};
+use crate::node::script_pops::ScriptPop;
 use crate::node::shortcuts::Shortcut;
 use crate::storage::StoreError;
 use crate::wire::bundle::{Bundle, Decline, Turn, Verdict};
+use crate::wire::codec;
 use crate::wire::message::Ticket;
 use crate::wire::unit::{Action, LockId};
 
@@ -192,6 +196,7 @@ impl Coordinator {
             Err(reason) => return self.decline(cx, running, reason),
         };
         cx.stats.add("bundles_total", 1);
+        self.list_pops(cx, &running, &writes)?;
         if let (Turn::Held { lock_id, .. }, Some(bundle)) = (turn, running.bundle()) {
             let last_uses = bundle.work.commands().iter().filter(|command| command.releases);
             last_uses.for_each(|command| self.units.release(&command.key, lock_id, cx.now.mono_us));
@@ -214,6 +219,27 @@ impl Coordinator {
             self.bundles.settling.insert(ticket, settling);
         }
         self.send_wave(cx, ticket, writes)
+    }
+
+    /// Stores the list of a script's pops, and sends it ahead of them.
+    fn list_pops(
+        &mut self,
+        cx: &mut RequestContext,
+        bundle: &InFlightRequest,
+        writes: &[(usize, StoredWrite)],
+    ) -> Result<(), StoreError> {
+        let mut pops =
+            writes.iter().filter(|(_, write)| write.has_popped()).map(|(_, write)| &write.running.request).peekable();
+        let op_id = bundle.request.op_id.filter(|_| bundle.bundle().is_some_and(Bundle::is_script));
+        let Some((first, op_id)) = pops.peek().zip(op_id) else { return Ok(()) };
+        let (key, until_ms) =
+            (ScriptPop::list_key(&bundle.request.key, op_id), until_ms(first, cx.options, cx.now.wall_ms));
+        let pops =
+            Vec::from_iter(pops.map(|pop| ScriptPop { key: pop.key.clone(), op: pop.op.clone(), op_id: pop.op_id }));
+        let list = cx.replica.build_delta(cx.overlay, cx.now, &key, None, false, Hlc(0), |dots| {
+            expiring_string(dots, codec::encode(&pops), until_ms)
+        })?;
+        self.spread(cx, bundle, list)
     }
 
     fn send_wave(

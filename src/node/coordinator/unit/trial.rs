@@ -16,6 +16,7 @@ use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::savepoint::Savepoint;
 use crate::node::types::needs::Handling;
+use crate::ring::capability::Capability;
 use crate::ring::slot::slot;
 use crate::storage::StoreError;
 use crate::wire::bundle::{BYTES_MAX, COMMANDS_MAX, Command, Decline, Turn, Verdict, Work, is_unbounded_read};
@@ -178,7 +179,7 @@ impl Trial<'_> {
         if !self.coordinator.units.admits(&key, self.bundle) && !declared.contains(&key) {
             return Err(NOT_NOW);
         }
-        self.has_waves |= wave == Wave::Second;
+        self.has_waves |= wave == Wave::Second || is_pop(&op);
         let op_id = self.bundle.request.op_id.filter(|_| !op.is_read()).map(|id| derived(id, self.commands));
         self.run_request(cx, key, op, op_id, wave)
     }
@@ -192,10 +193,9 @@ impl Trial<'_> {
         wave: Wave,
     ) -> Result<Response, Stop> {
         let (bundle, index) = (self.bundle, self.commands);
-        // Only a driver that has sent a pop by itself can put its elements back, so an interpreter must check that it finds none.
-        let may_lose_elements = wave == Wave::First && op.only_removes() && Decoded::new(&op).operation(&op).is_pop();
+        // The owners store the reply to a pop, so that the driver can put its elements back. The pop in a move has a copy instead.
+        let remember = wave == Wave::First && is_pop(&op);
         if index >= COMMANDS_MAX
-            || may_lose_elements
             || slot(&key.bytes) != slot(&bundle.request.key.bytes)
             || cx.view.is_serial(&key)
             || bundle.needs.is_read() && !op.is_read()
@@ -224,11 +224,14 @@ impl Trial<'_> {
             self.keys.push(key.clone());
         }
         let Request { consistency, timeout_us, .. } = bundle.request;
-        let request = Request { consistency, timeout_us, op_id, fresh: true, remember: false, ..Request::new(key, op) };
+        let request = Request { consistency, timeout_us, op_id, fresh: true, remember, ..Request::new(key, op) };
         let response = match self.start(cx, request).map_err(Stop::Failed)?.ok_or(NOT_NOW)? {
             Done::Answered(response) => self.take_response(cx, response)?,
             Done::Stored(write) => self.take_write(index, write, wave)?,
         };
+        if !cx.view.has(Capability::BundledPops) && self.writes.last().is_some_and(|(_, write)| write.has_popped()) {
+            return Err(UNFIT);
+        }
         if self.savepoint.bytes_since(cx.overlay) > BYTES_MAX { Err(UNFIT) } else { Ok(response) }
     }
 
@@ -247,7 +250,8 @@ impl Trial<'_> {
         }
         (running.confirmation, running.skips_key_lock) = (bundle.confirmation.clone(), true);
         (running.unit.part, running.unit.before_lock) = (Part::Tried, Some(self.savepoint.last_dot));
-        running.unit.is_sent_once = bundle.bundle().is_some_and(|bundle| !bundle.may_be_repeated());
+        running.unit.is_sent_once =
+            !running.request.remember && bundle.bundle().is_some_and(|bundle| !bundle.may_be_repeated());
         let first = coordinator.next;
         match coordinator.admit(cx, &running.request, &running.decoded) {
             Ok(()) => coordinator.begin(cx, running)?,
@@ -280,14 +284,26 @@ impl Trial<'_> {
     }
 }
 
-/// Returns the indexes of the removals that follow an addition, except a `DEL` whose key is then written again.
+impl StoredWrite {
+    /// Returns true if the write is a bundle's pop whose elements only its reply may hold.
+    pub(super) fn has_popped(&self) -> bool {
+        self.running.request.remember && self.has_effect()
+    }
+}
+
+fn is_pop(op: &Op) -> bool {
+    op.only_removes() && Decoded::new(op).operation(op).is_pop()
+}
+
+/// Returns the indexes of the removals that follow an addition, except a `DEL` whose key is then written again. A pop is exempt
+/// too, because its reply is stored only when it is sent.
 fn later_removals(writes: &[(usize, StoredWrite)]) -> impl Iterator<Item = usize> {
     let later = writes.iter().skip_while(|(_, write)| write.running.request.op.only_removes());
     later.filter_map(move |(index, write)| {
         let request = &write.running.request;
         let is_replaced = write.running.needs.handling == Handling::DeletesAll
             && writes.iter().any(|(at, next)| at > index && next.running.request.key == request.key);
-        (request.op.only_removes() && write.has_effect() && !is_replaced).then_some(*index)
+        (request.op.only_removes() && write.has_effect() && !is_replaced && !write.has_popped()).then_some(*index)
     })
 }
 

@@ -620,7 +620,10 @@ impl Coordinator {
 }
 
 /// Encodes a write once for all owners, if it may share their messages. A full batch stays well below the limit for messages.
-pub(super) fn encode_for_batch(cx: &mut RequestContext, delta: &Arc<Delta>) -> Option<EncodedDelta> {
+pub(in crate::node::coordinator) fn encode_for_batch(
+    cx: &mut RequestContext,
+    delta: &Arc<Delta>,
+) -> Option<EncodedDelta> {
     let may_join = cx.view.has(Capability::SharedMessages)
         && cx.view.owner_count() > 1
         && cx.replica.incarnation != Incarnation::SERIAL
@@ -630,7 +633,7 @@ pub(super) fn encode_for_batch(cx: &mut RequestContext, delta: &Arc<Delta>) -> O
 }
 
 /// Sends a delta to an owner: in the batch's message if it is `encoded` for that, and otherwise alone.
-pub(super) fn send_to_owner(
+pub(in crate::node::coordinator) fn send_to_owner(
     out: &mut Effects,
     (to, partition, ticket): (NodeId, Partition, Ticket),
     delta: &Arc<Delta>,

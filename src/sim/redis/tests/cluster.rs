@@ -256,6 +256,10 @@ impl Cluster {
         self.nodes[at].health = Health::Dead;
     }
 
+    pub fn revive(&mut self, at: usize) {
+        self.nodes[at].health = Health::Up;
+    }
+
     /// Loses the messages of the node `at`, from its next batch that replicates on. The node still answers its clients.
     pub fn mute_at_next_write(&mut self, at: usize) {
         self.nodes[at].health = Health::Dying { writes_arrive: false };

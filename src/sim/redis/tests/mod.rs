@@ -2,6 +2,7 @@
 //! the method and the columns.
 
 mod cluster;
+mod pops;
 mod races;
 mod scripts;
 mod serial;

@@ -46,9 +46,10 @@ fn a_script_that_publishes_is_one_bundle_under_its_lock() {
 }
 
 #[test]
-fn a_script_that_returns_its_job_leaves_the_pop_to_the_driver() {
+fn a_script_that_pops_its_job_is_one_bundle() {
     let script = "local job = redis.call('RPOP', KEYS[1]) redis.call('SET', KEYS[1] .. 'latest', job) return job";
-    assert!(requests(&mut Cluster::start(), script, 0) > 3);
+    let mut cluster = Cluster::start();
+    assert_eq!([0, 1].map(|rank| requests(&mut cluster, script, rank)), [1, 3]);
 }
 
 #[test]

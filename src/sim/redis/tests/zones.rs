@@ -45,7 +45,7 @@ fn a_unit_takes_the_round_trips_that_the_manual_states() {
         (multi(format!("INCR {far}\nEXPIRE {far} 900\nINCR {near}")), 1, "*3\r\n:6\r\n:1\r\n:3\r\n"),
         (multi(format!("INCR {far}\nLPOP key{{{near}}}")), 1, "*2\r\n:7\r\n$-1\r\n"),
         (encode(&format!("LPOP {queue}")), 1, "$1\r\na\r\n"),
-        (multi(format!("LPOP {queue}")), 2, "*1\r\n$1\r\nb\r\n"),
+        (multi(format!("LPOP {queue}")), 1, "*1\r\n$1\r\nb\r\n"),
     ] {
         let mut connection = cluster.submit(0, &input);
         cluster.rest(trips * ROUND_TRIP_US + ROUND_TRIP_US / 2);
