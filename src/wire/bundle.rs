@@ -48,7 +48,7 @@ pub(crate) struct Command {
     pub op_id: Option<OpId>,
     /// True if the command's TTL counts from the end of the bundle's wait.
     pub is_timed: bool,
-    /// True if the owner releases the key once the bundle is stored. In a free turn, true if the transaction continues on other keys.
+    /// True if the owner releases the key once the bundle is stored. In a free turn, true if the driver may repeat the command.
     pub releases: bool,
 }
 

@@ -4,12 +4,18 @@
 //! such a write starts, the writes that wait directly behind it join its request. They stay in the queue, and each gets
 //! the reply that it would have had alone. If a combined increment overflows, the first command runs again alone; any
 //! other error of the request is the reply to all the commands.
+//!
+//! Many writes that cannot become one operation share a bundle instead (`unit::pipelined`).
 
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::oneshot;
 
 use super::state::{Connection, Finished, Group, ReplyStyle, Run, Work};
+use crate::api::resp::execute;
 use crate::api::resp::plan::{Plan, Shape};
+use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::Outcome;
+use crate::api::resp::unit::PipelinedWrites;
 use crate::data::op::{Condition, Key, Op, Reply, RequestError, Response, SetExpiry};
 use crate::host::telemetry::Phases;
 
@@ -55,6 +61,17 @@ impl Work {
             _ => None,
         }
     }
+
+    /// Returns the command's operation if it may share a request with the command `first`.
+    fn op_beside(&self, first: &Self) -> Option<&Op> {
+        let options = |work: &Self| (work.terms.consistency, work.terms.timeout_us);
+        let (key, op) = self.sharable()?;
+        (key == first.sharable()?.0 && options(self) == options(first)).then_some(op)
+    }
+}
+
+fn write_outcome(shape: Shape, Response { result, receipt }: Response) -> Outcome {
+    Outcome { answer: shape.answer(result), receipt: Some((receipt, 1)), mutation: true }
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
@@ -67,9 +84,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let Some((key, op)) = work.sharable() else { return };
         let mut group = Group { first: (key.clone(), op.clone(), work.terms), followers: 0, later_sum: 0 };
         let mut whole = op.clone();
-        let options = |work: &Work| (work.terms.consistency, work.terms.timeout_us);
-        for next in waiting.take_while(|next| options(next) == options(work)) {
-            let Some((_, op)) = next.sharable().filter(|(other, _)| *other == key) else { break };
+        for op in waiting.map_while(|next| next.op_beside(work)) {
             let Some(both) = combined(&whole, op) else { break };
             whole = both;
             group.followers += 1;
@@ -78,6 +93,56 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if let (Run::Plan(Plan::One(_, op, _)), 1..) = (&mut work.run, group.followers) {
             *op = whole;
             self.groups.insert(ticket, group);
+        } else if ticket >= self.bundles_from {
+            self.bundle(ticket, work);
+        }
+    }
+
+    /// Makes a command that is about to start send a bundle with the writes that wait directly behind it, if they are many.
+    fn bundle(&mut self, ticket: u64, work: &mut Work) {
+        let Some((key, op)) = work.sharable() else { return };
+        let later = self.queue.successors(ticket).map_while(|next| next.op_beside(work));
+        let Some(writes) = PipelinedWrites::of(&self.backend, key, std::iter::once(op).chain(later), work.terms) else {
+            return;
+        };
+        let Run::Plan(Plan::One(key, op, shape)) = std::mem::replace(&mut work.run, Run::Plan(Plan::Now(Frame::Null)))
+        else {
+            unreachable!("the command is a single request");
+        };
+        let (backend, server, client) = (self.backend.clone(), self.server.clone(), self.session.client.clone());
+        let (terms, (followers, responses)) = (work.terms, oneshot::channel());
+        self.bundles.insert(ticket, responses);
+        work.run = Run::Job(Box::new(move |_, budget| {
+            Box::pin(async move {
+                let mut own = budget.detached();
+                own.hung_up = budget.hung_up.clone();
+                let Some(mut responses) = writes.run(backend.clone(), server, client, own).await else {
+                    return execute::run(backend, Plan::One(key, op, shape), terms, budget).await;
+                };
+                let first = responses.remove(0);
+                drop(followers.send(responses));
+                write_outcome(shape, first)
+            })
+        }));
+    }
+
+    /// Records a command that has run as a future, and answers the writes that have shared its bundle.
+    pub(super) fn finish_job(&mut self, finished: Finished, started: &mut Vec<(u64, Work)>) {
+        let bundle = self.bundles.remove(&finished.ticket);
+        self.finish(finished, Phases::default(), started);
+        let Some(mut bundle) = bundle else { return };
+        let Ok(responses) = bundle.try_recv() else {
+            // The next bundles would probably be declined too.
+            self.bundles_from = self.next_ticket();
+            return;
+        };
+        for response in responses {
+            let Some((ticket, Work { run: Run::Plan(Plan::One(.., shape)), mut style, .. })) = started.pop() else {
+                unreachable!("a command of a bundle unblocks exactly the next one");
+            };
+            self.pipeline.record_start(&mut style.role);
+            let outcome = write_outcome(shape, response);
+            self.finish(Finished { ticket, outcome, style }, Phases::default(), started);
         }
     }
 
@@ -103,8 +168,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 Ok(Reply::Integer(last)) => Ok(Reply::Integer(last.saturating_sub(later_sum))),
                 other => other.clone(),
             };
-            let receipt = Some((response.receipt.clone(), 1));
-            let outcome = Outcome { answer: shape.answer(result), receipt, mutation: true };
+            let outcome = write_outcome(shape, Response { result, receipt: response.receipt.clone() });
             self.finish(Finished { ticket, outcome, style }, phases, started);
             if followers == 0 {
                 return;

@@ -39,7 +39,6 @@ use crate::api::backend::Backend;
 use crate::api::resp::mailbox::IDLE_CAPACITY;
 use crate::api::resp::session::{Client, Server};
 use crate::host::clock;
-use crate::host::telemetry::Phases;
 use in_flight::InFlight;
 use state::{Connection, OUT_BYTES_HIGH};
 
@@ -121,7 +120,7 @@ where
             while !in_flight.futures.is_empty()
                 && let Poll::Ready(Some(finished)) = in_flight.futures.poll_next_unpin(context)
             {
-                connection.finish(finished, Phases::default(), &mut started);
+                connection.finish_job(finished, &mut started);
                 progress = true;
             }
             // Reading the clock has a cost, and the time is needed only while commands are in flight.

@@ -29,7 +29,7 @@ use crate::api::resp::pubsub::subscriber::Subscriber;
 use crate::api::resp::queue::Queue;
 use crate::api::resp::unit::transaction::Transaction;
 use crate::api::resp::wait::RecentWrites;
-use crate::data::op::{Key, Op};
+use crate::data::op::{Key, Op, Response};
 use crate::host::runtime::Sleep;
 use crate::host::telemetry::Scope;
 use crate::node::injected_bugs::InjectedBug;
@@ -171,6 +171,10 @@ pub(super) struct Connection<S> {
     pub deferred: BTreeMap<u64, Work>,
     /// The combined requests in flight, by the ticket of their first command.
     pub groups: BTreeMap<u64, Group>,
+    /// For each bundle of pipelined writes, by the ticket of its first command: the responses to the others, unless it is declined.
+    pub bundles: BTreeMap<u64, oneshot::Receiver<Vec<Response>>>,
+    /// The commands with a lower ticket begin no bundle.
+    pub bundles_from: u64,
     /// Set while an oversized pipeline is being rejected: the number of error replies still to be encoded.
     pub overflow: Option<u64>,
     pub cluster_client: ClusterClient,
@@ -230,6 +234,8 @@ impl<S> Connection<S> {
             out_peak: 0,
             deferred: BTreeMap::new(),
             groups: BTreeMap::new(),
+            bundles: BTreeMap::new(),
+            bundles_from: 0,
             overflow: None,
             cluster_client,
             observer,

@@ -3,13 +3,13 @@
 //! No bundle removes or replaces a value after a read, so a `DEL` never removes data whose earlier read has got no reply.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use super::order::{Order, has_policy};
 use super::route::Routed;
 use super::runner::Runner;
 use super::step::{ReadyCommand, Work};
 use crate::api::backend::{Backend, Capabilities, has_bug};
+use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::execute::{self, action_request, send_action};
 use crate::api::resp::guarantees::Guarantees;
 use crate::api::resp::keys::paged_stream::Paged;
@@ -35,7 +35,7 @@ use crate::wire::bundle::{self, Bundle, COMMANDS_MAX, Command, Decline, Turn, Ve
 use crate::wire::unit::{Action, LockId};
 
 /// The most bytes of keys and values in the commands of one bundle.
-const COMMANDS_BYTES_MAX: usize = 256 << 10;
+pub(super) const COMMANDS_BYTES_MAX: usize = 256 << 10;
 /// An unfit bundle of at most this many commands is not split. One of its commands is probably unfit by itself.
 const UNSPLIT_MAX: usize = 16;
 
@@ -81,8 +81,21 @@ impl Remaining {
 
 /// Returns the error of a write that has run, but whose effect depends on the command with the index `at`.
 fn in_doubt(what: &str, at: usize) -> RequestError {
-    let missing = vec![format!("the {what} of command {} of the transaction", at + 1)];
+    let missing = vec![format!("the {what} of command {} of its transaction or group", at + 1)];
     RequestError::Timeout { needed: 0, got: 0, missing, mutation: true }
+}
+
+/// Returns true if a bundle can run the request.
+pub(super) fn fits_bundle(backend: &DynBackend, key: &Key, op: &Op, terms: &RequestOptions) -> bool {
+    // The owner confirms nothing at level `one`, nor for a possible retry.
+    let is_confirmed = terms.consistency.read != Level::Count(1) && terms.op_id.is_none();
+    let is_single = (Source::of(op).is_none() || backend.has(Capability::BundledPops))
+        && Paged::of(op) != Some(Paged::Group)
+        && !(op.is_read() && paged_read::is_whole(op));
+    let may_run = backend.has(Capability::Bundles)
+        && !has_policy(backend, key)
+        && key.bytes.len() + op.payload_bytes() <= COMMANDS_BYTES_MAX;
+    is_confirmed && is_single && may_run
 }
 
 impl Runner {
@@ -93,16 +106,15 @@ impl Runner {
         };
         let is_plain =
             step.order == Order::Eventual && step.guarantees.promise().is_none() && step.guarantees.if_equal.is_none();
-        // The owner confirms nothing at level `one`, nor for a possible retry.
-        let is_confirmed = step.terms.consistency.read != Level::Count(1) && step.terms.op_id.is_none();
-        let is_single = (Source::of(op).is_none() || self.backend.has(Capability::BundledPops))
-            && Paged::of(op) != Some(Paged::Group)
-            && !(op.is_read() && paged_read::is_whole(op));
-        let may_run = self.backend.has(Capability::Bundles)
-            && !has_policy(&self.backend, key)
-            && step.levels(&self.backend).0 == step.terms.consistency
-            && key.bytes.len() + op.payload_bytes() <= COMMANDS_BYTES_MAX;
-        (is_plain && is_confirmed && is_single && may_run).then_some((key, op))
+        let keeps_levels = step.levels(&self.backend).0 == step.terms.consistency;
+        (is_plain && keeps_levels && fits_bundle(&self.backend, key, op, &step.terms)).then_some((key, op))
+    }
+
+    /// Returns the first attempt of a command, for a bundle.
+    pub(super) fn command(&self, key: Key, op: Op, terms: &RequestOptions) -> Command {
+        let request = execute::request(&self.backend, key, op, terms, 0);
+        let Request { key, op, op_id, .. } = paged_removal::first_attempt(&self.backend, request);
+        Command { key, op, op_id, is_timed: false, releases: false }
     }
 
     /// Returns the options of the bundle that begins with the next command.
@@ -132,11 +144,9 @@ impl Runner {
                 break;
             }
             has_read |= op.is_read();
-            let request = execute::request(&self.backend, key.clone(), op.clone(), &step.terms, 0);
-            let Request { key, op, op_id, .. } = paged_removal::first_attempt(&self.backend, request);
             let is_timed =
                 matches!(step.work, Work::Timed(..)) && !has_bug(&self.backend, InjectedBug::TtlsCountFromQueueing);
-            commands.push(Command { key, op, op_id, is_timed, releases: false });
+            commands.push(Command { is_timed, ..self.command(key.clone(), op.clone(), &step.terms) });
         }
         commands
     }
@@ -150,7 +160,7 @@ impl Runner {
         let mut request = action_request(key, Action::Bundle(Box::new(Bundle { turn, work })), terms.options);
         (request.op_id, request.fresh, request.remember) =
             ((!request.op.is_read()).then(|| self.backend.op_id()), true, false);
-        let (fallback, hung_up, deadline_us) = (terms.fallback, Arc::default(), mono_us() + request.timeout_us);
+        let (fallback, hung_up, deadline_us) = (terms.fallback, self.hung_up(), mono_us() + request.timeout_us);
         let Request { ref key, consistency, timeout_us, op_id, .. } = request;
         let script =
             is_script.then(|| Request { consistency, timeout_us, op_id, ..Request::new(key.clone(), Op::Exists) });
@@ -233,22 +243,24 @@ impl Runner {
             }
             let work = bundle::Work::Commands(commands.clone());
             let sent = self.send_bundle(turn, work, bundle_terms).await;
-            match &sent.0 {
-                Ok(Verdict::Declined(reason)) => {
-                    next = self.next_turn(*reason, &commands[0].key, terms, began_us).await;
-                    continue;
-                }
-                Ok(Verdict::Results(results)) if results.iter().all(Result::is_ok) => {}
-                _ => {
-                    let mut locks = self.declare(Vec::new(), None, terms);
-                    locks.route.visit(dispensable);
-                    self.locks = Some(locks);
-                }
+            if let Ok(Verdict::Declined(reason)) = sent.0 {
+                next = self.next_turn(reason, &commands[0].key, terms, began_us).await;
+                continue;
             }
+            self.allow_repeats(dispensable, terms, &sent);
             self.take_results(remaining, commands, sent, sent_us).await;
             return true;
         }
         false
+    }
+
+    /// Prepares the repetition of commands on the `dispensable` keys, if a bundle without locks has had an error.
+    pub(super) fn allow_repeats(&mut self, dispensable: &[Key], terms: RequestOptions, (verdict, _): &Sent) {
+        if !matches!(verdict, Ok(Verdict::Results(results)) if results.iter().all(Result::is_ok)) {
+            let mut locks = self.declare(Vec::new(), None, terms);
+            locks.route.visit(dispensable);
+            self.locks = Some(locks);
+        }
     }
 
     /// Runs the next commands as a bundle under the transaction's locks, if all earlier answers were taken. Fails only if
@@ -368,7 +380,7 @@ impl Runner {
             let mut response = Response { result, receipt: receipt.clone() };
             let may_repeat = failed.is_none() && response.result.is_err();
             if let Some(locks) = self.locks.as_ref().filter(|locks| may_repeat && locks.route.is_dispensable(&key)) {
-                let (routed, hung_up) = (self.routed_on(terms), Arc::default());
+                let (routed, hung_up) = (self.routed_on(terms), self.hung_up());
                 response = Box::pin(routed.repeat(&locks.route, first_attempt(), response, sent_us, &hung_up)).await;
                 is_redone = is_write && response.result.is_ok() && !response.receipt.duplicate;
             }

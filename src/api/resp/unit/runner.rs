@@ -23,6 +23,7 @@ use crate::data::choices::Choices;
 use crate::data::consistency::Receipt;
 use crate::data::op::{Key, RequestError, Response};
 use crate::host::locks::lock_anyway as lock;
+use crate::host::reply::HungUp;
 
 /// The means by which a unit keeps other commands out.
 #[derive(Clone)]
@@ -54,7 +55,7 @@ pub(super) struct Runner {
     pub client: Arc<Client>,
     /// Limits the total size of a transaction's replies. Each command gets a new budget with the same settings.
     pub budget: Budget,
-    /// True if the unit is one ordinary command, which stops like any other when its client disconnects.
+    /// True if the unit is an ordinary command or a group of pipelined ones, which stops when its client disconnects.
     is_one_command: bool,
     /// The options that the client has named for the whole unit.
     pub own: Choices,
@@ -125,9 +126,14 @@ impl Runner {
     pub(super) fn command_budget(&self) -> Budget {
         let mut budget = self.budget.detached().charged_to(self.server.memory.clone());
         if self.is_one_command {
-            budget.hung_up = self.budget.hung_up.clone();
+            budget.hung_up = self.hung_up();
         }
         budget
+    }
+
+    /// Returns the signal that cancels the unit's requests. A transaction or script continues without its client.
+    pub(super) fn hung_up(&self) -> Arc<HungUp> {
+        if self.is_one_command { self.budget.hung_up.clone() } else { Arc::default() }
     }
 
     /// Runs a plan under the current isolation. Returns its reply, and true if it submitted a write.
