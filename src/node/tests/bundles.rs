@@ -12,7 +12,9 @@ use crate::data::terms::Terms;
 use crate::node::coordinator::unit::bundle::{Interpreter, Wave};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{RequestTicket, ShardOptions};
-use crate::ring::record::PROVENANCE_VERSION;
+use crate::ring::layout::Layout;
+use crate::ring::record::{Change, LATEST_VERSION, PROVENANCE_VERSION, Phase, Record};
+use crate::ring::view::View;
 use crate::wire::bundle::{Bundle, COMMANDS_MAX, Command, Decline, Turn, Verdict, Work};
 use crate::wire::unit::{Action, Claim, Envelope, LockId, Place};
 
@@ -184,6 +186,33 @@ fn a_bundle_is_declined_if_a_key_stays_held_or_the_owner_has_missed_a_write() {
     cluster.write_at(1, NEAR, put("missed"));
     cluster.cut.clear();
     assert_eq!(cluster.run_bundle(0, vec![(NEAR, Op::Get)]), NOT_NOW);
+}
+
+#[test]
+fn a_bundle_runs_in_a_layout_change_and_needs_its_level_among_both_sets_of_owners() {
+    for (phase, is_new_owner_cut) in
+        [(Phase::Copy, false), (Phase::Dual, false), (Phase::CatchUp, false), (Phase::Dual, true)]
+    {
+        let mut cluster = Cluster::of(&["z"; 4], 1);
+        cluster.run(0, "k", put("v"));
+        let layout = Layout::clone(&cluster.view.layout);
+        let mut other = layout.successor();
+        other.members.retain(|member| member.id != cluster.id(1));
+        let change = Some(Change { phase, other });
+        cluster.view =
+            View::of_record(&Record { version: LATEST_VERSION, epoch: 2, change, ..Record::first(layout) }).all_up();
+        cluster.isolate(None);
+        // The first two owners are a majority of the old layout only.
+        cluster.cut.extend([(0, 2), (0, 3)].into_iter().filter(|_| is_new_owner_cut));
+        let Verdict::Results(results) = cluster.run_bundle(0, vec![("k", append())]) else {
+            panic!("declined in {phase:?}")
+        };
+        if is_new_owner_cut {
+            assert!(results[0].is_err(), "{results:?}");
+        } else {
+            assert_eq!(results, [Ok(Reply::Integer(2))], "{phase:?}");
+        }
+    }
 }
 
 #[test]

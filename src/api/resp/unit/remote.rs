@@ -153,7 +153,7 @@ impl Runner {
             || ![consistency.read, consistency.write].contains(&Level::LocalQuorum)
             || view.zone_of(owner) == view.zone_of(self.backend.me());
         // The owner would decline the bundle, because it could not confirm its copy.
-        let may_confirm = !view.is_changing() && (consistency.read != Level::Count(1) || view.owner_count() == 1);
+        let may_confirm = consistency.read != Level::Count(1) || view.owner_count() == 1;
         let options = RequestOptions { consistency, ..invocation.terms };
         (keeps_zone && terms.max_age_ms.is_none() && may_confirm)
             .then_some(BundleTerms { options, fallback: terms.fallback })

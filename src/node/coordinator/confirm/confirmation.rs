@@ -121,7 +121,7 @@ fn pair_of(cx: &RequestContext, running: &InFlightRequest, other: NodeId) -> Opt
 }
 
 pub(super) fn may_confirm(cx: &mut RequestContext, partition: Partition) -> Result<bool, StoreError> {
-    if !cx.view.has(Capability::Confirmations) || cx.view.is_changing() || !cx.view.is_owner(partition, cx.options.me) {
+    if !cx.view.has(Capability::Confirmations) || !cx.view.is_owner(partition, cx.options.me) {
         return Ok(false);
     }
     cx.replica.state(cx.overlay, partition)?;
