@@ -9,11 +9,13 @@
 //!
 //! The pops in a bundle are recovered in the same way. Those of a script are first looked up (`node::script_pops`).
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::api::backend::{Backend, has_bug};
@@ -32,6 +34,8 @@ use crate::ring::capability::Capability;
 
 /// The pause after a failed request.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// How long the known elements of a bundle wait for those of its other pops, so that all return in their order.
+const ORDER_WAIT: Duration = Duration::from_secs(2);
 /// How long a node tries to recover elements for which no client waits. This is the default `op_id_window`.
 const RECOVERY_US: u64 = 600_000_000;
 /// The most pops of one node whose elements are neither delivered nor back in their keys.
@@ -42,7 +46,8 @@ pub(super) struct OpenPop {
     sender: Sender,
     request: Request,
     source: Source,
-    _permit: OwnedSemaphorePermit,
+    /// The pops of a bundle share one permit, which their task holds.
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl OpenPop {
@@ -50,7 +55,7 @@ impl OpenPop {
     pub fn new(sender: Sender, request: Request, source: Source, pops: &Arc<Semaphore>) -> Result<Self, RequestError> {
         let full = |_| RequestError::Overloaded(format!("{POPS_MAX} pops are in flight or have an unknown outcome"));
         let permit = pops.clone().try_acquire_owned().map_err(full)?;
-        Ok(Self { sender, request: Request { remember: true, ..request }, source, _permit: permit })
+        Ok(Self { sender, request: Request { remember: true, ..request }, source, _permit: Some(permit) })
     }
 
     pub fn key(&self) -> &Key {
@@ -87,16 +92,19 @@ impl OpenPop {
 
     /// Learns the outcome of a pop whose client has got an error, and puts its elements back.
     async fn recover(mut self) {
-        self.leave_client();
-        match self.insist(&self.request).await.result {
-            Ok(mut popped) => {
-                if !is_empty(&popped) {
-                    self.source.retain(&mut popped, &self.gone().await.unwrap_or_default());
-                }
-                self.put_back(&popped).await;
-            }
-            Err(error) => self.report(Err(error)),
+        if let Some(popped) = self.undelivered().await {
+            self.put_back(&popped).await;
         }
+    }
+
+    /// Returns the elements that the pop has taken and that must return, or `None` if its outcome stays unknown.
+    async fn undelivered(&mut self) -> Option<Reply> {
+        self.leave_client();
+        let mut popped = self.insist(&self.request).await.result.map_err(|error| self.report(Err(error))).ok()?;
+        if !is_empty(&popped) {
+            self.source.retain(&mut popped, &self.gone().await.unwrap_or_default());
+        }
+        Some(popped)
     }
 
     /// Returns, for each element of the pop, whether it would be gone anyway. Returns `None` if the stored reply lists none.
@@ -162,26 +170,63 @@ impl OpenPop {
     }
 }
 
-/// Puts back the elements of a bundle's pops, whose client has got an error. `pops` are their first attempts, in order.
-pub(super) async fn recover_bundled(sender: Sender, pops: Vec<Request>, permits: Arc<Semaphore>) {
-    for mut request in pops.into_iter().rev() {
-        let (Some(source), Ok(permit)) = (Source::of(&request.op), permits.clone().acquire_owned().await) else {
-            continue;
+/// The pops of a bundle whose client has got an error.
+pub(super) enum BundledPops {
+    /// The first attempts of a transaction's pops, in order.
+    Known(Vec<Request>),
+    /// The key, operation ID and options of a script's bundle, and the time after which it cannot run.
+    OfScript { bundle: Box<Request>, deadline_us: u64 },
+}
+
+impl BundledPops {
+    /// Starts a task that puts the elements back. `permits` has a permit for each of [`POPS_MAX`].
+    pub fn recover(self, sender: Sender, permits: &Arc<Semaphore>) {
+        let Ok(permit) = permits.clone().try_acquire_owned() else {
+            return tracing::error!(
+                "the pops of a transaction or script cannot be recovered, because too many are open"
+            );
         };
-        request.remember = true;
-        request.repeat_after_unknown();
-        OpenPop { sender: sender.clone(), request, source, _permit: permit }.recover().await;
+        runtime::spawn(async move {
+            let pops = self.first_attempts(&sender).await;
+            put_back_all(sender, pops).await;
+            drop(permit);
+        });
+    }
+
+    async fn first_attempts(self, sender: &Sender) -> Vec<Request> {
+        match self {
+            Self::Known(pops) => pops,
+            Self::OfScript { bundle, deadline_us } => {
+                let Some(op_id) = bundle.op_id else { return Vec::new() };
+                let list = find_list(sender, ScriptPop::list_key(&bundle.key, op_id), deadline_us).await;
+                let pops = list.and_then(|list| ScriptPop::decode_list(&list)).unwrap_or_default();
+                let first_attempt =
+                    |ScriptPop { key, op, op_id }| Request { key, op, op_id, ..Request::clone(&bundle) };
+                pops.into_iter().map(first_attempt).collect()
+            }
+        }
     }
 }
 
-/// Like [`recover_bundled`], for the script that the request `bundle` has carried. That request cannot run after `deadline_us`.
-pub(super) async fn recover_script(sender: Sender, bundle: Request, deadline_us: u64, permits: Arc<Semaphore>) {
-    let (Some(op_id), Ok(permit)) = (bundle.op_id, permits.clone().acquire_owned().await) else { return };
-    let list = find_list(&sender, ScriptPop::list_key(&bundle.key, op_id), deadline_us).await;
-    drop(permit);
-    let pops = list.and_then(|list| ScriptPop::decode_list(&list)).unwrap_or_default();
-    let first_attempt = |ScriptPop { key, op, op_id }| Request { key, op, op_id, ..bundle.clone() };
-    recover_bundled(sender, pops.into_iter().map(first_attempt).collect(), permits).await;
+/// Puts the elements of several pops back, those of the last pop first. A pop whose outcome stays unknown delays the others only briefly.
+async fn put_back_all(sender: Sender, pops: Vec<Request>) {
+    let learn = |(index, mut request): (usize, Request)| {
+        request.remember = true;
+        request.repeat_after_unknown();
+        let mut pop = OpenPop { sender: sender.clone(), source: Source::of(&request.op)?, request, _permit: None };
+        Some(async move { (index, pop.undelivered().await, pop) })
+    };
+    let mut open = FuturesUnordered::from_iter(pops.into_iter().enumerate().filter_map(learn));
+    while let Some(first) = open.next().await {
+        let mut known = vec![first];
+        known.extend(open.by_ref().take_until(runtime::sleep(ORDER_WAIT)).collect::<Vec<_>>().await);
+        known.sort_by_key(|(index, ..)| Reverse(*index));
+        for (_, popped, pop) in known {
+            if let Some(popped) = popped {
+                pop.put_back(&popped).await;
+            }
+        }
+    }
 }
 
 /// Reads the list of a script's pops until an owner has it, or until all owners lack it after `deadline_us`.

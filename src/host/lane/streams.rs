@@ -1,6 +1,9 @@
 //! Chooses the stream of each message, so that evidence of life waits behind no data, and a small message behind no large one.
 
+use std::collections::BTreeSet;
+
 use super::outbound::{encoded_size, reply_payload_bytes};
+use crate::data::collect::CollectTree;
 use crate::data::id::{NodeId, Partition};
 use crate::host::admission::LARGE_BYTES;
 use crate::net::link::Route;
@@ -22,23 +25,33 @@ const LARGE_WRITE_BYTES: usize = bundle::BYTES_MAX;
 
 /// The streams of one batch's messages.
 pub(super) struct Streams {
-    /// The recipient and the partition of each large write in the batch.
-    large_writes: Vec<(NodeId, Partition)>,
+    /// For each peer, the partitions whose writes in this batch take the stream of large writes.
+    large_writes: BTreeSet<(NodeId, Partition)>,
 }
 
 impl Streams {
     pub fn of(sends: &[Outgoing]) -> Self {
         let writes = sends.iter().filter(|send| send.traffic == Traffic::Foreground && is_write(&send.message));
         let large = writes.filter(|send| encoded_size(&send.message) > LARGE_WRITE_BYTES);
-        Self { large_writes: large.map(|send| (send.to, send.message.partition())).collect() }
+        let mut streams = Self { large_writes: large.map(|send| (send.to, send.message.partition())).collect_tree() };
+        // A shared message takes the writes of its other partitions along, and their further writes must stay behind it.
+        let mut known = 0;
+        while known < streams.large_writes.len() {
+            known = streams.large_writes.len();
+            for send in sends {
+                if streams.follows_large_write(send.to, &send.message) {
+                    streams
+                        .large_writes
+                        .extend(written_partitions(&send.message).map(|partition| (send.to, partition)));
+                }
+            }
+        }
+        streams
     }
 
-    /// Returns true if the message has a write in a partition for which `to` also gets a large one.
     fn follows_large_write(&self, to: NodeId, message: &Message) -> bool {
-        self.large_writes.iter().filter(|(peer, _)| *peer == to).any(|(_, partition)| match message.level() {
-            Some(LevelBody::Writes(batch)) => batch.writes.iter().any(|write| write.partition == *partition),
-            _ => is_write(message) && message.partition() == *partition,
-        })
+        !self.large_writes.is_empty()
+            && written_partitions(message).any(|partition| self.large_writes.contains(&(to, partition)))
     }
 
     /// Returns the stream of a message whose estimated size is `bytes`.
@@ -61,6 +74,11 @@ impl Streams {
 fn is_write(message: &Message) -> bool {
     matches!(message.body(), Some(Body::Replicate { .. } | Body::Repair { .. }))
         || matches!(message.level(), Some(LevelBody::Writes(_)))
+}
+
+fn written_partitions(message: &Message) -> impl Iterator<Item = Partition> {
+    let shared = if let Some(LevelBody::Writes(batch)) = message.level() { &batch.writes[..] } else { &[] };
+    shared.iter().map(|write| write.partition).chain(is_write(message).then(|| message.partition()))
 }
 
 /// Returns true for the messages whose delay would make a healthy node seem to have failed.
@@ -118,6 +136,7 @@ mod tests {
         };
         let large = || write(0, 2 * LARGE_WRITE_BYTES);
         assert_eq!(routes([write(0, 1), large(), shared([1, 0]), forward(LARGE_BYTES)]), [Route::LargeWrites; 4]);
+        assert_eq!(routes([shared([2, 1]), shared([1, 0]), write(2, 1), large()]), [Route::LargeWrites; 4]);
         assert_eq!(routes([large(), write(1, 1), shared([1, 2]), forward(1)])[1..], [SMALL; 3]);
         assert_eq!(routes([write(0, 1)]), [SMALL]);
     }

@@ -18,9 +18,10 @@ use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::pop::Source;
 use crate::api::resp::protocol::outcome::{Answer, ErrorReply};
 use crate::api::resp::pubsub;
-use crate::api::resp::recovery::{recover_bundled, recover_script};
+use crate::api::resp::recovery::BundledPops;
 use crate::data::choices::Choices;
 use crate::data::consistency::{Level, Receipt};
+use crate::data::id::OpId;
 use crate::data::op::{Key, Op, Outcome, Request, RequestError, Response};
 use crate::data::terms::Terms;
 use crate::host::clock::mono_us;
@@ -152,18 +153,24 @@ impl Runner {
     }
 
     pub(super) async fn send_bundle(&self, turn: Turn, work: bundle::Work, terms: BundleTerms) -> Sent {
+        self.send_bundle_as(|| self.backend.op_id(), turn, work, terms).await
+    }
+
+    /// Like [`Self::send_bundle`]. `op_id` returns the operation ID of a bundle that may write.
+    pub(super) async fn send_bundle_as(
+        &self,
+        op_id: impl FnOnce() -> OpId,
+        turn: Turn,
+        work: bundle::Work,
+        terms: BundleTerms,
+    ) -> Sent {
         let declined = Ok(Verdict::Declined(Decline::NotNow));
         let Some((key, node)) = work.keys().next().cloned().zip(self.backend.member()) else {
             return (declined, Receipt::default());
         };
-        let is_script = matches!(work, bundle::Work::Script { .. });
         let mut request = action_request(key, Action::Bundle(Box::new(Bundle { turn, work })), terms.options);
-        (request.op_id, request.fresh, request.remember) =
-            ((!request.op.is_read()).then(|| self.backend.op_id()), true, false);
-        let (fallback, hung_up, deadline_us) = (terms.fallback, self.hung_up(), mono_us() + request.timeout_us);
-        let Request { ref key, consistency, timeout_us, op_id, .. } = request;
-        let script =
-            is_script.then(|| Request { consistency, timeout_us, op_id, ..Request::new(key.clone(), Op::Exists) });
+        (request.op_id, request.fresh, request.remember) = ((!request.op.is_read()).then(op_id), true, false);
+        let (fallback, hung_up) = (terms.fallback, self.hung_up());
         let (Response { result, receipt }, _) =
             node.submit_terms(request, Terms { fallback, ..Terms::default() }, &hung_up).await;
         if fallback.is_some() && result.is_ok() && receipt.is_degraded() {
@@ -174,14 +181,12 @@ impl Runner {
             Err(error) if error.outcome() == Outcome::Unknown => Err(error),
             Err(_) => declined,
         };
-        if let Some(script) = script
-            && matches!(verdict, Err(_) | Ok(Verdict::Script { failure: Some(_), .. }))
-            && self.backend.has(Capability::BundledPops)
-        {
-            let Routed { sender, pops, .. } = self.routed_on(terms);
-            runtime::spawn(recover_script(sender, script, deadline_us, pops));
-        }
         (verdict, receipt)
+    }
+
+    /// Puts back the elements that a bundle with these terms has popped, because its client gets an error.
+    pub(super) fn recover(&self, pops: BundledPops, terms: BundleTerms) {
+        pops.recover(self.routed_on(terms).sender, &self.server.pops);
     }
 
     /// Returns the backend for the requests that follow a bundle with these terms.
@@ -365,43 +370,49 @@ impl Runner {
             Ok(_) => vec![Err(RequestError::Protocol("a bundle got the wrong verdict".into())); written],
             Err(error) => vec![Err(error); written],
         };
-        // The first command that has failed, and the writes that have run only in their second attempts.
-        let (mut failed, mut redone) = (None, Vec::<(usize, Key)>::new());
-        let (mut responses, mut open_pops) = (Vec::with_capacity(results.len()), Vec::new());
-        for (index, ((Command { key, op, op_id, .. }, at), result)) in commands.into_iter().zip(results).enumerate() {
+        let first_attempt = |Command { key, op, op_id, .. }: &Command| {
+            let request = execute::request(&self.backend, key.clone(), op.clone(), &terms.options, 0);
+            Request { op_id: *op_id, remember: Source::of(op).is_some(), ..request }
+        };
+        // The first command that has failed, and the positions of the writes that have changed data only in their second attempts.
+        let (mut failed, mut redone) = (None, Vec::<usize>::new());
+        let mut responses: Vec<(Response, bool)> = Vec::with_capacity(results.len());
+        for (index, ((command, at), result)) in commands.iter().zip(results).enumerate() {
             if failed.is_some() && index >= written {
                 break;
             }
-            let (is_write, is_pop, mut is_redone) = (!op.is_read(), Source::of(&op).is_some(), false);
-            let first_attempt = || {
-                let request = execute::request(&self.backend, key.clone(), op.clone(), &terms.options, 0);
-                Request { op_id, remember: is_pop, ..request }
-            };
+            let (key, is_write, mut has_rerun) = (&command.key, !command.op.is_read(), false);
             let mut response = Response { result, receipt: receipt.clone() };
             let may_repeat = failed.is_none() && response.result.is_err();
-            if let Some(locks) = self.locks.as_ref().filter(|locks| may_repeat && locks.route.is_dispensable(&key)) {
-                let (routed, hung_up) = (self.routed_on(terms), self.hung_up());
-                response = Box::pin(routed.repeat(&locks.route, first_attempt(), response, sent_us, &hung_up)).await;
-                is_redone = is_write && response.result.is_ok() && !response.receipt.duplicate;
+            if let Some(locks) = self.locks.as_ref().filter(|locks| may_repeat && locks.route.is_dispensable(key)) {
+                let (routed, request, hung_up) = (self.routed_on(terms), first_attempt(command), self.hung_up());
+                response = Box::pin(routed.repeat(&locks.route, request, response, sent_us, &hung_up)).await;
+                has_rerun = is_write && response.result.is_ok() && !response.receipt.duplicate;
             }
             if is_write && response.result.is_ok() {
-                let overtaken = redone.iter().find(|(_, written)| *written == key && !is_redone);
-                // The write may rest on one that too few replicas have, or has taken effect before an earlier one.
-                let doubt = failed.map(|at| in_doubt("replication", at));
-                if let Some(error) = doubt.or(overtaken.map(|(at, _)| in_doubt("first attempt", *at))) {
-                    response.result = Err(error);
+                // The write may rest on one that too few replicas have.
+                let mut doubt = failed.map(|at| in_doubt("replication", at));
+                // If the write has taken effect before an earlier one, neither reply holds.
+                for earlier in redone.iter().filter(|earlier| !has_rerun && commands[**earlier].0.key == *key) {
+                    let error = in_doubt("first attempt", commands[*earlier].1);
+                    responses[*earlier].0.result = Err(doubt.get_or_insert(error).clone());
                 }
+                response.result = doubt.map_or(response.result, Err);
             }
-            if let Err(error) = &response.result {
-                open_pops.extend((is_pop && error.outcome() == Outcome::Unknown).then(first_attempt));
-                failed = failed.or(ErrorReply::from(error.clone()).is_cluster_failure().then_some(at));
+            if response.result.as_ref().is_err_and(|error| ErrorReply::from(error.clone()).is_cluster_failure()) {
+                failed = failed.or(Some(*at));
             }
-            redone.extend(is_redone.then_some((at, key)));
+            redone.extend((has_rerun && !response.receipt.unchanged).then_some(index));
             responses.push((response, is_write));
         }
-        if !open_pops.is_empty() {
-            let Routed { sender, pops, .. } = self.routed_on(terms);
-            runtime::spawn(recover_bundled(sender, open_pops, pops));
+        let is_open = |((command, _), (response, _)): &(&(Command, usize), &(Response, bool))| {
+            response.result.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown)
+                && Source::of(&command.op).is_some()
+        };
+        let open = commands.iter().zip(&responses).filter(is_open);
+        let pops = Vec::from_iter(open.map(|((command, _), _)| first_attempt(command)));
+        if !pops.is_empty() {
+            self.recover(BundledPops::Known(pops), terms);
         }
         responses
     }

@@ -17,7 +17,8 @@ use crate::api::backend::{Backend, Capabilities};
 use crate::api::resp::guarantees::Guarantees;
 use crate::api::resp::plan::RequestOptions;
 use crate::api::resp::protocol::frame::Frame;
-use crate::api::resp::protocol::outcome::{Answer, Applied, ErrorReply};
+use crate::api::resp::protocol::outcome::{Answer, Applied, ErrorReply, cluster_failure};
+use crate::api::resp::recovery::BundledPops;
 use crate::api::resp::scripts::Venue;
 use crate::api::resp::{lua, pubsub};
 use crate::data::consistency::{Level, Receipt};
@@ -105,7 +106,16 @@ impl Runner {
             let encoded = codec::encode(&(invocation.id, &call, venue));
             (invocation.keys, invocation.arguments) = (take(&mut call.keys), take(&mut call.arguments));
             let work = Work::Script { declared: invocation.declared.clone(), is_read_only, call: encoded };
-            let (verdict, receipt) = self.send_bundle(turn, work, bundle_terms).await;
+            let (op_id, deadline_us) = (self.backend.op_id(), mono_us() + terms.timeout_us);
+            let (verdict, receipt) = self.send_bundle_as(|| op_id, turn, work, bundle_terms).await;
+            let recover_pops = |runner: &Self| {
+                let (RequestOptions { consistency, timeout_us, .. }, op_id) = (terms, Some(op_id));
+                let bundle =
+                    Box::new(Request { consistency, timeout_us, op_id, ..Request::new(key.clone(), Op::Exists) });
+                if !is_read_only {
+                    runner.recover(BundledPops::OfScript { bundle, deadline_us }, bundle_terms);
+                }
+            };
             let cause = match verdict {
                 Ok(Verdict::Declined(Decline::NoSource)) if call.source.is_none() => {
                     call.source = Some(source.clone());
@@ -117,7 +127,13 @@ impl Runner {
                     continue;
                 }
                 Ok(Verdict::Script { reply, failure }) => match codec::decode(&reply, reply.len()).ok() {
-                    Some(result) => return Ok(self.finish_script((origin, result), failure, receipt, terms).await),
+                    Some(result) => {
+                        let answer = self.finish_script((origin, result), failure, receipt, terms).await;
+                        if cluster_failure(&answer).is_some() {
+                            recover_pops(self);
+                        }
+                        return Ok(answer);
+                    }
                     None => malformed(),
                 },
                 Ok(Verdict::Results(_)) => malformed(),
@@ -126,6 +142,7 @@ impl Runner {
                     cause => origin.interrupted(cause),
                 },
             };
+            recover_pops(self);
             self.keep_receipt(receipt, 1, cause.applied != Applied::No);
             return Ok(Err(cause));
         }

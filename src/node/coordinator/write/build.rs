@@ -367,8 +367,9 @@ impl Coordinator {
         if running.request.consistency.durable.is_some() && running.needs.removes_observed() {
             running.uncounted = running.unheard_owners(cx);
         }
-        // A transaction that repeats its commands must know which of them have certainly run before.
+        // A transaction that repeats its commands must know which of them have certainly run before, and which change nothing now.
         running.receipt.duplicate = !running.request.fresh && running.unit.action.is_none();
+        running.receipt.unchanged |= !running.request.fresh && running.unit.action.is_some();
         self.send_stored(cx, StoredWrite { running, reply, change: Change::None(payload) })
     }
 

@@ -61,3 +61,15 @@ fn the_writes_of_a_batch_take_effect_once_and_in_order_if_their_owner_dies() {
         }
     }
 }
+
+#[test]
+fn a_write_that_changed_nothing_gets_no_wrong_reply_if_its_owner_dies() {
+    // The second attempt of `SREM` finds the member that the next write has added.
+    for (removed, first_reply, added) in [("absent", ":0\r\n", 8), ("1", "-TIMEOUT", 0)] {
+        let mut cluster = Cluster::start();
+        let key = cluster.key_at(1);
+        let input = encode(&format!("SREM {key} {removed}")) + &pipeline(8, |number| format!("SADD {key} {number}"));
+        let output = cluster.exchange_while_owner_dies(&key, &input, true);
+        assert!(output.starts_with(first_reply) && output.matches(":1\r\n").count() == added, "{output}");
+    }
+}

@@ -74,6 +74,16 @@ fn a_transaction_delivers_or_returns_its_elements_if_the_owner_dies_with_the_rep
 }
 
 #[test]
+fn a_pop_whose_outcome_stays_unknown_does_not_keep_the_element_of_another() {
+    let (mut cluster, queue) = cluster_with("RPUSH @ a b");
+    // No owner records the second pop, which finds nothing. Its repetition must not take `c` while the first owner is away.
+    let input = encode(&format!("MULTI\nLPOP {queue} 2\nLPOP {queue}\nEXEC\nRPUSH {queue} c"));
+    let output = cluster.exchange_while_owner_dies(&queue, &input, true);
+    cluster.rest(20_000_000);
+    assert_eq!(cluster.exchange_slowly(&encode(&format!("LRANGE {queue} 0 -1"))), encode("a b c"), "{output}");
+}
+
+#[test]
 fn the_elements_return_after_a_cut_that_has_kept_the_pop_at_its_owner() {
     for (fill, pop, all) in QUEUES {
         for form in 0..2 {
