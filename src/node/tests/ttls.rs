@@ -12,7 +12,7 @@ use crate::data::terms::Terms;
 use crate::node::event::{Event, News};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
-use crate::ring::record::{OUTCOMES_VERSION, PROVENANCE_VERSION};
+use crate::ring::record::{LATEST_VERSION, OUTCOMES_VERSION, PROVENANCE_VERSION};
 
 #[test]
 fn an_expiry_spares_the_later_entries_of_a_collection_of_any_size() {
@@ -144,35 +144,53 @@ fn counters() -> [Counter; 3] {
     ]
 }
 
-/// Starts a rate limiter's second window twice: at the first owner, which is not heard and then cut off, and at the second.
-fn window_started_twice(increment: &Op) -> Cluster {
-    let mut cluster = Cluster::of(&["z"; 4], 1);
+/// Starts a rate limiter's second window while the first owner is cut off. The window's second increment is first attempted at
+/// that owner, in another generation.
+fn window_with_two_attempts(version: u16, increment: &Op) -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.set_version(version);
     cluster.run(0, "k", increment.clone());
     cluster.expire_after(0, 50);
-    cluster.tick(100);
-    cluster.run_twice(increment.clone()).result.unwrap();
     cluster.isolate(Some(0));
+    cluster.run(1, "k", increment.clone());
+    let first = cluster.request("k", increment.clone(), Consistency::ONE);
+    cluster.call(0, first.clone(), Terms::default()).0.result.unwrap();
+    cluster.call(1, Request { fresh: false, ..first }, Terms::default()).0.result.unwrap();
     cluster
 }
 
 #[test]
-fn an_increment_expires_with_its_last_attempt() {
+fn an_expired_counter_stays_expired_from_cluster_version_10() {
+    for (increment, ..) in counters() {
+        for version in [PROVENANCE_VERSION, LATEST_VERSION] {
+            let mut cluster = window_with_two_attempts(version, &increment);
+            cluster.expire_after(1, 500);
+            cluster.wait(1);
+            cluster.heal();
+            cluster.each_owner_answers(&Op::Exists, &Reply::Bool(version == PROVENANCE_VERSION));
+            if version == LATEST_VERSION {
+                cluster.collects_everything();
+            }
+        }
+    }
+}
+
+#[test]
+fn an_increment_expires_with_its_last_attempt_and_leaves_the_rest_of_its_tally() {
     for (increment, read, total) in counters() {
-        for (ttl_ms, later) in [(500, 0), (500, 2), (60_000, 0), (60_000, 2)] {
-            let mut cluster = window_started_twice(&increment);
+        for ttl_ms in [500, 20_000] {
+            let mut cluster = window_with_two_attempts(LATEST_VERSION, &increment);
             cluster.expire_after(1, ttl_ms);
-            (0..later).for_each(|_| drop(cluster.run(0, "k", increment.clone())));
+            (0..3).for_each(|_| drop(cluster.run(0, "k", increment.clone())));
             cluster.wait(1);
             cluster.heal();
             if ttl_ms > 500 {
-                cluster.each_owner_answers(&read, &total(1 + later));
-                assert_eq!(cluster.run(1, "k", read.clone()), total(1 + later));
-                cluster.wait(60);
+                cluster.each_owner_answers(&read, &total(5));
+                assert_eq!(cluster.run(1, "k", read.clone()), total(5));
+                cluster.wait(20);
             }
-            if later > 0 {
-                cluster.each_owner_answers(&read, &total(later));
-                cluster.run(0, "k", Op::Delete);
-            }
+            cluster.each_owner_answers(&read, &total(3));
+            cluster.run(0, "k", Op::Delete);
             cluster.each_owner_answers(&Op::Exists, &Reply::Bool(false));
             cluster.collects_everything();
         }
@@ -182,9 +200,9 @@ fn an_increment_expires_with_its_last_attempt() {
 #[test]
 fn a_superseded_attempt_leaves_the_retry_counted_for_good() {
     for (increment, read, total) in counters() {
-        let mut cluster = window_started_twice(&increment);
+        let mut cluster = window_with_two_attempts(LATEST_VERSION, &increment);
         cluster.heal();
-        for count in 1..=3 {
+        for count in 2..=4 {
             cluster.each_owner_answers(&read, &total(count));
             assert_eq!(cluster.run(1, "k", read.clone()), total(count));
             cluster.run(0, "k", increment.clone());

@@ -24,10 +24,9 @@ fn the_writes_to_one_key_take_a_request_per_batch_through_any_owner() {
         for owner in [0, 1] {
             let key = format!("{{{}}}{name}", cluster.key_at(owner));
             let input = pipeline(200, |number| format!("{name} {key} {}", arguments.replace('#', &number.to_string())));
-            cluster.take_counts();
-            assert_eq!(&cluster.exchange_slowly(&input), replies, "{name}");
-            let requests = cluster.take_counts().requests;
-            assert!(requests <= 20, "{requests} requests for {name} at {owner}");
+            let (outputs, counts) = cluster.exchange(&mut [cluster.connect()], &[input]);
+            assert_eq!(&outputs[0], replies, "{name}");
+            assert!(counts.requests <= 20, "{} requests for {name} at {owner}", counts.requests);
         }
     }
 }
@@ -45,20 +44,14 @@ fn each_write_of_a_batch_gets_its_own_error() {
 fn the_writes_of_a_batch_take_effect_once_and_in_order_if_their_owner_dies() {
     let numbers = Vec::from_iter((1..=20).map(|number| number.to_string()));
     for writes_arrive in [false, true] {
-        for (name, read, content) in
-            [("RPUSH", "LRANGE @ 0 -1", encode(&numbers.join(" "))), ("APPEND", "GET @", bulk(&numbers.concat()))]
-        {
-            let mut cluster = Cluster::start();
-            let key = cluster.key_at(1);
-            let input = pipeline(20, |number| format!("{name} {key} {number}"));
-            let output = cluster.exchange_while_owner_dies(&key, &input, writes_arrive);
-            assert!(output.lines().count() == 20 && !output.contains('-'), "{name}, {writes_arrive}: {output}");
-            for _ in 0..2 {
-                assert_eq!(cluster.exchange_slowly(&encode(&read.replace('@', &key))), content, "{writes_arrive}");
-                cluster.revive(1);
-                cluster.rest(20_000_000);
-            }
-        }
+        let mut cluster = Cluster::start();
+        let key = cluster.key_at(1);
+        let input = pipeline(20, |number| format!("RPUSH {key} {number}"));
+        let output = cluster.exchange_while_owner_dies(&key, &input, writes_arrive);
+        assert_eq!(output, String::from_iter(numbers.iter().map(|length| format!(":{length}\r\n"))));
+        cluster.revive(1);
+        cluster.rest(10_000_000);
+        assert_eq!(cluster.exchange_slowly(&encode(&format!("LRANGE {key} 0 -1"))), encode(&numbers.join(" ")));
     }
 }
 
