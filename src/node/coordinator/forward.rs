@@ -350,11 +350,12 @@ impl InFlightRequest {
         Ok(
             if self.unit.action.is_some()
                 || self.prefers_first_owner(cx)
+                // No other owner could repeat an unanswered `PFADD`, so it must not leave a first owner that is only slow.
+                || self.is_ordered_write(cx) && self.operation().rerun() == Rerun::Irreversible
                 || knows_ttl && adds_to_key_with_ttl(cx, self)?
             {
                 Affinity::Required
-            } else if self.is_ordered_write(cx) && self.operation().rerun() != Rerun::Irreversible {
-                // Another owner could not repeat an unanswered `PFADD`, so the failure of the first would fail it.
+            } else if self.is_ordered_write(cx) {
                 Affinity::Preferred
             } else {
                 Affinity::None

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::data::decimal::Decimal;
+use crate::data::hyperloglog::{Sketch, SketchOp};
 use crate::data::op::DeadlineCondition;
 use crate::data::sorted::{ScoreRule, SortedOp};
 
@@ -21,13 +22,17 @@ fn additions() -> [Op; 5] {
     ]
 }
 
+fn addition_to_sketch() -> Op {
+    SketchOp::Merge(Sketch::of([b"m"])).into_op()
+}
+
 fn expire_in(cluster: &Cluster, ms: u64) -> Op {
     Op::SetDeadline { at_ms: Some(cluster.now.wall_ms + ms), condition: DeadlineCondition::Always }
 }
 
 #[test]
 fn racing_additions_get_the_replies_of_one_order() {
-    for op in additions() {
+    for op in additions().into_iter().chain([addition_to_sketch()]) {
         let mut cluster = Cluster { delay_us: 10_000, ..Cluster::of(&["a", "b", "c", "d", "e"], 1) };
         let in_turn = [0; 5].map(|node| cluster.run(node, "alone", op.clone()));
         let tickets = [4, 3, 2, 1, 0].map(|node| {
@@ -51,6 +56,17 @@ fn a_write_through_another_owner_takes_one_round_trip_to_the_first() {
             assert_eq!(response.receipt.coordinator, Some(cluster.id(0)), "{op:?}");
             assert_eq!((response.result.is_ok(), cluster.now.mono_us - began_us), (true, ROUND_TRIP_US), "{op:?}");
         }
+    }
+}
+
+#[test]
+fn an_addition_gets_past_a_first_owner_that_has_just_been_cut_off() {
+    for op in additions().into_iter().chain([addition_to_sketch()]) {
+        let mut cluster = Cluster::new();
+        let first = cluster.run(1, "before", op.clone());
+        cluster.tick(50);
+        cluster.cut = [(0, 1), (1, 0), (0, 2), (2, 0)].into();
+        assert_eq!(cluster.run(1, "k", op.clone()), first, "{op:?}");
     }
 }
 
