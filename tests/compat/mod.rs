@@ -26,3 +26,4 @@ mod sample_cluster;
 mod serial_samples;
 mod store;
 mod stream_sample;
+mod superseded_sample;
