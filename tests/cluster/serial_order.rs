@@ -77,9 +77,12 @@ impl Race {
 }
 
 async fn replies_have_one_serial_order(nodes: u16) {
-    let cluster = Cluster::make_alone(nodes).await.with("layout", "partitions = 64").started().await;
-    cluster.until_all_see_each_other().await;
-    cluster.operate("status --wait in-sync --timeout 90s").await.expect(0);
+    let mut cluster = Cluster::make_alone(nodes).await.with("layout", "partitions = 64").started().await;
+    let settle = async |cluster: &Cluster| {
+        cluster.until_all_see_each_other().await;
+        cluster.operate("status --wait in-sync --timeout 90s").await.expect(0);
+    };
+    settle(&cluster).await;
     let (race, all) = (Race::default(), Vec::from_iter((1..=nodes).map(|number| cluster.node(number).resp.clone())));
     for _ in 0..50 {
         race.round(&all).await;
@@ -91,14 +94,24 @@ async fn replies_have_one_serial_order(nodes: u16) {
         }
     };
     race.beside(&all, large_values).await;
+    for number in 1..=nodes {
+        let mut others = all.clone();
+        others.remove(usize::from(number - 1));
+        let restart = async {
+            cluster.stop(number).await;
+            cluster.restart(number).await;
+            settle(&cluster).await;
+        };
+        race.beside(&others, restart).await;
+    }
 }
 
 #[test]
-fn three_nodes_give_one_serial_order_also_beside_large_values() {
+fn three_nodes_give_one_serial_order_beside_large_values_and_through_a_rolling_restart() {
     run_test(Duration::from_secs(240), replies_have_one_serial_order(3));
 }
 
 #[test]
-fn five_nodes_give_one_serial_order_also_beside_large_values() {
-    run_test(Duration::from_secs(240), replies_have_one_serial_order(5));
+fn five_nodes_give_one_serial_order_beside_large_values_and_through_a_rolling_restart() {
+    run_test(Duration::from_secs(300), replies_have_one_serial_order(5));
 }
