@@ -13,14 +13,15 @@ use super::forward::{Affinity, UNRESPONSIVE_US};
 use super::forwarding::lease::stated_place;
 use super::node_set::NodeSet;
 use super::request::{InFlightRequest, Stage};
-use super::unit::lock::Part;
+use super::unit::lock::{Part, REPORT_AFTER_US};
 use super::{Coordinator, Origin, RequestContext};
 use crate::data::id::{NodeId, Partition};
-use crate::data::op::{Key, RequestError};
+use crate::data::op::{Key, Reply, RequestError};
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::bundle::{Decline, Turn};
+use crate::wire::unit::Action;
 
 /// The interval of a predecessor's reports, and of the checks of a command that waits.
 pub(super) const POLL_MS: u64 = 5;
@@ -261,6 +262,12 @@ impl Coordinator {
             // The order has changed while the request waited here. One that an owner has refused must not go there again.
             running.confirmation = Confirmation::Unasked;
             self.forward_first(cx, running, to)?;
+        } else if is_in_use
+            && matches!(running.unit.action.as_deref(), Some(Action::Lock { .. }))
+            && now_us >= running.started_us + REPORT_AFTER_US
+        {
+            // The unit itself may hold the key at the predecessor. It releases the key there after this refusal.
+            self.finish(cx, running, Ok(Reply::Integer(0)))?;
         } else if is_in_use {
             // A voucher would not show the predecessor's last writes.
             running.confirmation = Confirmation::Unasked;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{Cluster, put};
 use crate::data::consistency::Consistency;
-use crate::data::op::{Key, Op, Outcome, Reply, Request, RequestError};
+use crate::data::op::{Key, Op, Outcome, Reply, Request, RequestError, Response};
 use crate::data::terms::Terms;
 use crate::node::event::{ClientRequest, Event, News};
 use crate::node::injected_bugs::InjectedBug;
@@ -115,6 +115,25 @@ fn a_unit_that_outlasts_a_succession_loses_its_key() {
     }
     let (response, _) = cluster.run_with(1, "k", claim(), Terms::default());
     assert_eq!((response.result, response.receipt.coordinator), (Ok(Reply::Integer(0)), Some(cluster.nodes[1].0)));
+}
+
+#[test]
+fn a_successor_refuses_a_lock_in_time_while_its_predecessor_has_the_key() {
+    let act = |cluster: &mut Cluster, node: usize, action: Action| {
+        let request = Request::new(Key::new("k"), Envelope { action, op: Op::Exists }.into_op());
+        let Response { result, receipt } = cluster.call(node, request, Terms::default()).0;
+        (result, receipt.coordinator)
+    };
+    let lock = |claim| Action::Lock { unit: 1, claim, waited_us: 0, wait_us: 100_000 };
+    for node in 0..3 {
+        let mut cluster = Cluster::new();
+        let [predecessor, successor] = [0, 1].map(|at| cluster.nodes[at].0);
+        assert_eq!(act(&mut cluster, node, lock(Claim::Firm)), (Ok(Reply::Bool(true)), Some(predecessor)));
+        cluster.announce_yielding(&[0], &[0, 1, 2]);
+        assert_eq!(act(&mut cluster, node, lock(Claim::Reserved)), (Ok(Reply::Integer(0)), Some(successor)));
+        act(&mut cluster, node, Action::End(LockId { unit: 1, node: predecessor })).0.unwrap();
+        assert_eq!(act(&mut cluster, node, lock(Claim::Reserved)), (Ok(Reply::Bool(true)), Some(successor)));
+    }
 }
 
 #[test]

@@ -38,8 +38,8 @@ enum Phase {
     Booking(usize),
     /// The unit asks at once for all declared keys from this index on.
     Confirming(usize),
-    /// The confirmation has failed, so the unit releases all keys but the first.
-    Retreating,
+    /// The unit releases its declared keys from this index on, because it has not got them all.
+    Retreating(usize),
     /// The unit waits for a computed key.
     Reaching(Key),
     /// The unit reports at its own keys which unit blocks it at this computed key.
@@ -189,8 +189,9 @@ impl LockSet {
                 let wait_us = |key| if self.held.contains_key(key) { RETURN_WAIT_US } else { BRIEF_WAIT_US };
                 self.declared[*from..].iter().map(|key| lock(key, Claim::Firm, wait_us(key))).collect()
             }
-            Phase::Retreating => {
-                self.for_locks(Action::End).into_iter().filter(|(key, _)| *key != self.declared[0]).collect()
+            Phase::Retreating(from) => {
+                let kept = &self.declared[..*from];
+                self.for_locks(Action::End).into_iter().filter(|(key, _)| !kept.contains(key)).collect()
             }
             // Early replies name the blocker, so that a cycle is found soon.
             Phase::Reaching(key) => vec![lock(key, Claim::Running, waited_us.max(BRIEF_WAIT_US))],
@@ -206,10 +207,13 @@ impl LockSet {
     pub fn record(&mut self, key: Key, reply: &Reply, node: NodeId) {
         match (&self.phase, reply) {
             (Phase::Reporting(_), _) => {}
-            (Phase::Retreating, _) => _ = self.held.remove(&key),
+            (Phase::Retreating(_), _) => _ = self.held.remove(&key),
             (_, Reply::Bool(true)) => _ = self.held.insert(key, node),
             (_, Reply::Integer(holder)) => {
-                self.held.remove(&key);
+                // A lock that an earlier first owner has granted lasts until the unit releases it there.
+                if self.held.get(&key) == Some(&node) {
+                    self.held.remove(&key);
+                }
                 self.refused_by = Some(*holder as u64);
             }
             _ => _ = self.visited.insert(key),
@@ -230,9 +234,11 @@ impl LockSet {
             (Phase::Reserving(_), None) if self.reserves() => Phase::Confirming(0),
             (Phase::Confirming(_), Some(_)) => {
                 self.attempts += 1;
-                Phase::Retreating
+                Phase::Retreating(1)
             }
-            (Phase::Retreating, _) => Phase::Reserving(0),
+            // The new first owner waits for the key that this unit still holds at its predecessor.
+            (Phase::Reserving(0), Some(_)) if !self.held.is_empty() => Phase::Retreating(0),
+            (Phase::Retreating(_), _) => Phase::Reserving(0),
             (Phase::Reporting(key), _) => Phase::Reaching(key),
             (Phase::Reaching(key), Some(_)) if self.bug != InjectedBug::CyclesKept => {
                 self.break_cycles(key, new_blocker, blocked_us)
@@ -286,6 +292,17 @@ mod tests {
         let mut lock_set = declaring("c a b");
         let rounds = ["b", "b", "b", "b", "b", "", "", ""].map(|busy| round(&mut lock_set, (busy, 1), 0).unwrap());
         assert_eq!(rounds, ["a", "bc", "c", "a", "b", "b", "c", "abc"]);
+        assert!(lock_set.is_ready());
+    }
+
+    #[test]
+    fn a_unit_releases_its_lowest_key_if_another_owner_refuses_it() {
+        let (mut lock_set, key) = (declaring("a b"), Key::new("a"));
+        assert_eq!(["", "b", ""].map(|busy| round(&mut lock_set, (busy, 1), 0).unwrap()), ["a", "b", ""]);
+        lock_set.record(key.clone(), &Reply::Integer(0), NodeId(2));
+        lock_set.advance(0).unwrap();
+        assert_eq!(lock_set.requests(0), [(key, Action::End(LockId { unit: 100, node: NodeId(1) }))]);
+        assert_eq!([(); 4].map(|()| round(&mut lock_set, ("", 0), 0).unwrap()), ["a", "a", "b", "ab"]);
         assert!(lock_set.is_ready());
     }
 
