@@ -181,20 +181,24 @@ fn cluster_commands_describe_the_layout() {
 fn unsupported_commands_are_rejected_with_the_reason() {
     let mut table = Vec::new();
     for (commands, reason) in [
-        (&["GEOADD %k 1 1 a"][..], "positions are not indexed"),
-        (&["FCALL f 0"], "function libraries are not stored"),
-        (&["MSETNX %k 1", "SWAPDB 0 1"], "its keys live on different nodes"),
+        (&["GEOADD %k 1 1 a", "geopos %k a"][..], "positions are not indexed"),
+        (&["FCALL f 0", "FUNCTION LIST"], "function libraries are not stored"),
+        (&["SWAPDB 0 1", "LCS %a %b"], "its keys live on different nodes"),
         (&["PFSELFTEST"], "it inspects Redis's own encoding"),
         (&["DUMP %k", "RESTORE %k 0 a"], "a value's history of writes cannot leave its cluster"),
-        (&["SAVE", "BGSAVE"], "every write is kept on disk already"),
+        (&["SAVE", "BGSAVE", "WAITAOF 0 0 0"], "every write is kept on disk already"),
         (&["REPLICAOF no one"], "there is no master and nothing to promote"),
         (&["SHUTDOWN NOSAVE", "DEBUG sleep 1"], "the node is run from its command line"),
     ] {
         for command in commands {
             let name = command.split(' ').next().expect("a word");
-            table.push((*command, format!("starts: (error) ERR {name} is not supported: {reason}")));
+            let error = format!("ERR unknown command '{name}', which is not supported: {reason}");
+            table.push((*command, format!("starts: (error) {error}")));
         }
     }
+    table.push(("MSETNX %k 1", "starts: (error) ERR MSETNX is not supported: its keys live on different nodes".into()));
+    // Redisson sends this command together with `WAITAOF` before its first lock.
+    table.push(("WAIT 0 0", "starts: (integer) ".into()));
     let table: Vec<(&str, &str)> = table.iter().map(|(command, actual)| (*command, actual.as_str())).collect();
     let cluster = Cluster::shared();
     cluster.check_table(&table);

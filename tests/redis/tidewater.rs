@@ -51,7 +51,7 @@ fn consistency_of_a_command() {
         ("TW.WITH -- GET %a", "\"1\""),
         ("TW.WITH READ all -- TW.WITH TIMEOUT 1000 -- GET %a", "\"1\""),
         ("TW.WITH WRITE all -- SET %a", "(error) ERR wrong number of arguments for 'set' command"),
-        ("TW.WITH WRITE all -- GEOPOS %a", "starts: (error) ERR GEOPOS is not supported"),
+        ("TW.WITH WRITE all -- GEOPOS %a", "starts: (error) ERR unknown command 'GEOPOS', which is not supported"),
         ("TW.WITH WRITE all SET %a 1", "(error) ERR TW.WITH needs -- and then a command"),
         ("TW.WITH WRITE all --", "(error) ERR TW.WITH needs -- and then a command"),
         ("TW.WITH FOO bar -- GET %a", "starts: (error) ERR unknown option 'FOO'"),

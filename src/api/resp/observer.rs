@@ -209,8 +209,9 @@ impl Observer {
 #[cold]
 fn unsupported_command(error: &str) -> Option<String> {
     let text = error.strip_prefix("ERR ")?;
-    if text.starts_with("unknown command ") {
-        return Some(UNKNOWN_COMMAND.to_owned());
+    if let Some(rest) = text.strip_prefix("unknown command ") {
+        let listed = rest.split('\'').nth(1).filter(|name| commands::refused::reason(name.as_bytes()).is_some());
+        return Some(listed.map_or_else(|| UNKNOWN_COMMAND.to_owned(), str::to_ascii_lowercase));
     }
     let (name, _) = text.split_once(" is not supported: ")?;
     // An error that quotes the client's input has other characters before the quotation.

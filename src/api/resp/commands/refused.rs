@@ -38,10 +38,11 @@ pub(super) const REFUSED: &[(&[&str], &str)] = &[
     ),
 ];
 
-/// Returns the error for `name` if it is a Redis command that Tidewater does not support.
+/// Returns the error for `name` if it is a Redis command that Tidewater does not support. The error begins like
+/// Redis's reply to an unknown command, because client libraries detect a missing feature by those words.
 pub fn reason(name: &[u8]) -> Option<Refusal> {
     let (_, why) = REFUSED.iter().find(|(names, _)| names.iter().any(|refused| is(name, refused)))?;
-    Some(format!("ERR {} is not supported: {why}", word(name)).into())
+    Some(format!("ERR unknown command '{}', which is not supported: {why}", String::from_utf8_lossy(name)).into())
 }
 
 #[cfg(test)]
@@ -53,7 +54,8 @@ mod tests {
         for name in REFUSED.iter().flat_map(|(names, _)| *names) {
             assert!(super::super::find(name.as_bytes()).is_none(), "{name}");
         }
-        assert!(reason(b"geoadd").expect("refused").starts_with("ERR GEOADD is not supported: positions"));
+        let refusal = reason(b"geoadd").expect("refused");
+        assert!(refusal.starts_with("ERR unknown command 'geoadd', which is not supported: positions"), "{refusal}");
         assert!(reason(b"nonsense").is_none());
     }
 }

@@ -86,8 +86,8 @@ pub fn find(name: &[u8]) -> Option<(usize, &'static Command)> {
     find_in(all(), name)
 }
 
-/// Returns the error for a command that is not in the table: the reason if it is an unsupported Redis command,
-/// otherwise Redis's "unknown command" text with up to 128 bytes of the arguments.
+/// Returns the error for a command that is not in the table: Redis's "unknown command" text, followed by the reason
+/// if it is an unsupported Redis command, and otherwise by up to 128 bytes of the arguments.
 pub fn unknown(arguments: &[Bytes]) -> Refusal {
     if let Some(refusal) = refused::reason(&arguments[0]) {
         return refusal;
