@@ -46,6 +46,12 @@ pub fn text(bytes: &[u8]) -> String {
     }
 }
 
+/// Like [`text`], but also escapes line breaks. Every listing formats users' text with this function, so that one entry
+/// cannot look like two.
+pub(crate) fn one_line(bytes: &[u8]) -> String {
+    text(bytes).replace('\n', "\\n")
+}
+
 /// Encodes bytes as a JSON string, or as `{"base64": "..."}` if they are not valid UTF-8.
 pub fn json_bytes(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::args::changes::ChangesArgs;
-use super::render::{json_bytes, text};
+use super::render::{json_bytes, one_line};
 use super::{CliError, connect, emit};
 use crate::client::Client;
 use crate::data::consistency::Consistency;
@@ -50,7 +50,7 @@ async fn follow(client: &Client, args: &ChangesArgs) -> Result<(), CliError> {
             )?;
         }
         for key in &page.keys {
-            emit(output, || format!("key {}\n", text(key).replace('\n', "\\n")), || json!({ "key": json_bytes(key) }))?;
+            emit(output, || format!("key {}\n", one_line(key)), || json!({ "key": json_bytes(key) }))?;
         }
         let has_moved = cursor != page.cursor;
         cursor = page.cursor;

@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use super::args::keys::KeyArgs;
-use super::render::{self, columns, json_bytes, text};
+use super::render::{self, columns, json_bytes, one_line, text};
 use super::status::held_by;
 use super::{CliError, emit, exit_code};
 use crate::client::Client;
@@ -136,7 +136,8 @@ fn rows(nodes: &[NodeReply]) -> String {
     }
     let line = |((_, entry), names): ((Path, String), Vec<&str>)| {
         let on = if names == all { everywhere.to_owned() } else { format!("only on {}", names.join(", ")) };
-        vec![entry, on]
+        // The JSON output has the same entries, and keeps their line breaks.
+        vec![one_line(entry.as_bytes()), on]
     };
     columns(&holders.into_iter().map(line).collect::<Vec<_>>())
 }

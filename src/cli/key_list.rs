@@ -9,7 +9,7 @@ use tokio::sync::Mutex;
 
 use super::args::Output;
 use super::args::key_list::KeyListArgs;
-use super::render::{json_bytes, text};
+use super::render::{json_bytes, one_line};
 use super::{CliError, connect, print};
 use crate::api::resp::protocol::glob::Matcher;
 use crate::client::Client;
@@ -66,6 +66,6 @@ async fn line(
     let name = found.map(Type::name).filter(|name| args.type_name.as_deref().is_none_or(|wanted| wanted == *name));
     Ok(name.map(|name| match is_json {
         true => format!("{}\n", json!({ "key": json_bytes(key), "type": name })),
-        false => format!("{}\n", text(key).replace('\n', "\\n")),
+        false => format!("{}\n", one_line(key)),
     }))
 }

@@ -16,7 +16,7 @@ use super::args::keys::{
 };
 use super::args::terms::TermsArgs;
 use super::args::{Output, RequestArgs};
-use super::render::{self, Names, columns, json_bytes, text};
+use super::render::{self, Names, columns, json_bytes, one_line, text};
 use super::terms::{Proven, prove};
 use super::{CliError, EXIT_ABSENT, connect, emit, print};
 use crate::client::Client;
@@ -277,7 +277,7 @@ async fn del(client: &Client, args: &DelArgs) -> Result<ExitCode, CliError> {
         let answer = ask(client, &args.request, key, Op::Delete).await?;
         let Reply::Bool(deleted) = answer.value else { return Err(unexpected(&answer.value)) };
         let message = if deleted { "deleted" } else { "nothing was there" };
-        let message = if args.keys.len() > 1 { format!("{}: {message}", text(key)) } else { message.to_owned() };
+        let message = if args.keys.len() > 1 { format!("{}: {message}", one_line(key)) } else { message.to_owned() };
         // Delete every key even if standard output has been closed.
         printed = show(client, &args.request, key, false, &answer, Shown::new(message, json!(deleted))).and(printed);
     }
@@ -349,7 +349,7 @@ async fn change(client: &Client, request: &RequestArgs, key: &Bytes, op: Op, don
 async fn set_members(client: &Client, args: &KeyArgs) -> Result<ExitCode, CliError> {
     let answer = prove(client.set_members(&args.key)).await?;
     let members = &answer.value;
-    let lines: Vec<String> = members.iter().map(|member| text(member)).collect();
+    let lines: Vec<String> = members.iter().map(|member| one_line(member)).collect();
     let value = members.iter().map(|member| json_bytes(member)).collect();
     let shown = Shown::new(lines.join("\n"), value).absent_when(members.is_empty());
     show(client, &args.request, &args.key, true, &answer, shown)
@@ -361,7 +361,7 @@ async fn set_contains(client: &Client, args: &MembersArgs) -> Result<ExitCode, C
     let line = |(member, there): (&Bytes, &bool)| match (args.members.len(), there) {
         (1, true) => "yes".to_owned(),
         (1, false) => "no".to_owned(),
-        (_, there) => format!("{}: {}", text(member), if *there { "yes" } else { "no" }),
+        (_, there) => format!("{}: {}", one_line(member), if *there { "yes" } else { "no" }),
     };
     let lines: Vec<String> = args.members.iter().zip(each).map(line).collect();
     let shown = Shown::new(lines.join("\n"), json!(each)).absent_when(!each.iter().all(|there| *there));
@@ -391,7 +391,7 @@ async fn hash_get(client: &Client, args: &FieldsArgs) -> Result<ExitCode, CliErr
         [Some(value)] => Shown::new(text(value), json),
         several => {
             let row = |(field, value): (&Bytes, &Option<Bytes>)| {
-                vec![text(field), value.as_deref().map_or_else(|| "(not there)".into(), text)]
+                vec![one_line(field), value.as_deref().map_or_else(|| "(not there)".into(), one_line)]
             };
             let rows: Vec<_> = args.fields.iter().zip(several).map(row).collect();
             Shown::new(columns(&rows).trim_end(), json).absent_when(several.iter().any(Option::is_none))
@@ -403,7 +403,7 @@ async fn hash_get(client: &Client, args: &FieldsArgs) -> Result<ExitCode, CliErr
 async fn hash_all(client: &Client, args: &KeyArgs) -> Result<ExitCode, CliError> {
     let answer = prove(client.hash_all(&args.key)).await?;
     let pairs = &answer.value;
-    let rows: Vec<_> = pairs.iter().map(|(field, value)| vec![text(field), text(value)]).collect();
+    let rows: Vec<_> = pairs.iter().map(|(field, value)| vec![one_line(field), one_line(value)]).collect();
     let value = pairs.iter().map(|(field, value)| json!([json_bytes(field), json_bytes(value)])).collect();
     let shown = Shown::new(columns(&rows).trim_end(), value).absent_when(pairs.is_empty());
     show(client, &args.request, &args.key, true, &answer, shown)
@@ -413,7 +413,7 @@ async fn siblings(client: &Client, request: &RequestArgs, key: &Bytes, op: Op) -
     let answer = ask(client, request, key, op).await?;
     let Reply::Siblings { values, context } = &answer.value else { return Err(unexpected(&answer.value)) };
     let context = render::hexadecimal(context);
-    let mut lines: Vec<String> = values.iter().map(|value| text(value)).collect();
+    let mut lines: Vec<String> = values.iter().map(|value| one_line(value)).collect();
     lines.push(format!("context {context}"));
     let each: Vec<Value> = values.iter().map(|value| json_bytes(value)).collect();
     let shown = Shown::new(lines.join("\n"), json!({ "values": each, "context": context }));

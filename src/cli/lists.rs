@@ -10,7 +10,7 @@ use super::args::RequestArgs;
 use super::args::lists::{ListVerb, PopArgs, PushArgs};
 use super::args::terms::TermsArgs;
 use super::keys::{Shown, run_one};
-use super::render::{counted, json_bytes, text};
+use super::render::{counted, json_bytes, one_line, text};
 use crate::data::id::Namespace;
 use crate::data::list::{End, ListOp};
 use crate::data::op::Reply;
@@ -53,7 +53,7 @@ fn describe(operation: &ListOp, reply: &Reply) -> Option<Shown> {
             element.as_ref().map_or_else(Shown::absent, |element| Shown::new(text(element), json_bytes(element)))
         }
         (ListOp::Pop { .. } | ListOp::Range { .. }, Reply::Members(elements)) => {
-            let lines: Vec<String> = elements.iter().map(|element| text(element).replace('\n', "\\n")).collect();
+            let lines: Vec<String> = elements.iter().map(|element| one_line(element)).collect();
             let value = elements.iter().map(|element| json_bytes(element)).collect();
             Shown::new(lines.join("\n"), value).absent_when(elements.is_empty())
         }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::args::Output;
 use super::args::policy::{PolicyAction, RuleArgs};
-use super::render::{columns, json_bytes, text};
+use super::render::{columns, json_bytes, one_line};
 use super::{CliError, EXIT_ABSENT, EXIT_DONE, connect, emit};
 use crate::admin::certificates::{admin_identity, identity};
 use crate::admin::layout::{Nodes, Operator};
@@ -44,7 +44,7 @@ async fn list(operator: &mut Operator, output: Output) -> Result<u8, CliError> {
     policies.sort_by(|one, other| (one.namespace, &one.prefix).cmp(&(other.namespace, &other.prefix)));
     let mut rows = vec![["DB", "PREFIX", "LEVEL"].map(str::to_owned).to_vec()];
     for policy in &policies {
-        let prefix = if policy.prefix.is_empty() { "(all keys)".to_owned() } else { text(&policy.prefix) };
+        let prefix = if policy.prefix.is_empty() { "(all keys)".to_owned() } else { one_line(&policy.prefix) };
         rows.push(vec![policy.namespace.0.to_string(), prefix, policy.rule.to_string()]);
     }
     let table = || if policies.is_empty() { "The cluster has no policies.\n".to_owned() } else { columns(&rows) };

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+pub(super) use crate::admin::format::one_line;
 pub use crate::admin::format::{
     bytes, bytes_of_json, columns, count, counted, duration, hexadecimal, json_bytes, text,
 };

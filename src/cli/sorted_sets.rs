@@ -10,7 +10,7 @@ use super::args::RequestArgs;
 use super::args::sorted_sets::{SortedVerb, score};
 use super::args::terms::TermsArgs;
 use super::keys::{Shown, run_one};
-use super::render::{columns, json_bytes, text};
+use super::render::{columns, json_bytes, one_line};
 use crate::data::id::Namespace;
 use crate::data::op::Reply;
 use crate::data::sorted::{self, ScoreRule, Scored, Selection, SortedOp, format_score};
@@ -61,7 +61,8 @@ fn describe(operation: &SortedOp, reply: &Reply) -> Option<Shown> {
         }
         (SortedOp::Range { .. }, _) => {
             let members = sorted::members_of(reply)?;
-            let rows: Vec<_> = members.iter().map(|(member, score)| vec![text(member), format_score(*score)]).collect();
+            let rows: Vec<_> =
+                members.iter().map(|(member, score)| vec![one_line(member), format_score(*score)]).collect();
             let value = members.iter().map(|(member, score)| json!([json_bytes(member), json_score(*score)])).collect();
             Shown::new(columns(&rows).trim_end(), value).absent_when(members.is_empty())
         }

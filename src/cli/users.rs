@@ -110,7 +110,7 @@ impl Member {
         }
         users.retain(|(name, _)| only.as_ref().is_none_or(|only| only == name));
         let rows: Vec<_> =
-            users.iter().map(|(name, rules)| vec![name.clone(), render::text(rules.as_bytes())]).collect();
+            users.iter().map(|(name, rules)| vec![name.clone(), render::one_line(rules.as_bytes())]).collect();
         let object =
             |(name, rules): &(String, String)| json!({ "name": name, "rules": Value::from_iter(rules.split(' ')) });
         emit(output, || render::columns(&rows), || json!({ "users": Value::from_iter(users.iter().map(object)) }))?;

@@ -23,6 +23,32 @@ async fn elements(client: &Client, key: &str) -> Vec<Bytes> {
 }
 
 #[tokio::test]
+async fn every_listing_keeps_an_entry_on_one_line() {
+    let (cluster, _client) = start().await;
+    for (write, read, listed) in [
+        ("rpush list a\nb", "lrange list", "a\\nb\n"),
+        ("sadd set a\nb", "smembers set", "a\\nb\n"),
+        ("sadd set a\nb", "sismember set a\nb a\nb", "a\\nb: yes\n"),
+        ("hset hash a\nb a\nb", "hgetall hash", "a\\nb  a\\nb\n"),
+        ("hset hash c d", "hget hash a\nb c", "a\\nb  a\\nb\n"),
+        ("zadd scores 1 a\nb", "zrange scores", "a\\nb  1\n"),
+        ("siblings put cart a\nb", "siblings get cart", "a\\nb\ncontext "),
+        ("put a\nb 1", "del a\nb none", "a\\nb: deleted\n"),
+        ("put text a\nb", "explain text", "string a\\nb, by "),
+    ] {
+        cluster.operate(write).await.expect(0);
+        let out = cluster.operate(read).await.expect(0).out;
+        assert!(out.contains(listed) && !out.contains("a\nb"), "{read}: {out}");
+    }
+    assert_eq!(cluster.resp(1).await.line("XGROUP CREATE stream a\nb 0 MKSTREAM").await, "+OK");
+    let out = cluster.operate("explain stream").await.expect(0).out;
+    assert!(out.contains("a\\nb") && !out.contains("a\nb"), "{out}");
+    for single_value in ["get text", "hget hash a\nb", "lindex list 0"] {
+        assert_eq!(cluster.operate(single_value).await.expect(0).out, "a\nb\n", "{single_value}");
+    }
+}
+
+#[tokio::test]
 async fn the_client_and_the_command_line_change_one_list() {
     let (cluster, client) = start().await;
     assert_eq!(client.push_to_list("q", Right, ["c", "x", "d", "x", "e"]).await.unwrap().value, 5);
