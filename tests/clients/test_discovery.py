@@ -15,15 +15,16 @@ from servers import HOST, Cluster
 SERVICE = "mymaster"
 
 
-def names_itself(port: int) -> bool:
-    return redis.Sentinel([(HOST, port)]).discover_master(SERVICE) == (HOST, port)
+def all_name_n1(ports: list[int]) -> bool:
+    """n1 ranks first for a client on 127.0.0.1."""
+    return all(redis.Sentinel([(HOST, port)]).discover_master(SERVICE) == (HOST, ports[0]) for port in ports)
 
 
 @pytest.fixture
 def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     with servers.tidewater_cluster(request.config.getoption("--tidewater"), 3, "--allow-faults") as cluster:
         cluster.cli("status", "--wait", "in-sync", "--timeout", "60s")
-        wait_until(lambda: all(map(names_itself, cluster.ports)), "every node names itself")
+        wait_until(lambda: all_name_n1(cluster.ports), "every node names n1")
         yield cluster
 
 

@@ -1,4 +1,4 @@
-//! Cluster clients move away from a node that is cut off from its peers.
+//! Cluster and Sentinel clients move away from a node that is cut off from its peers.
 
 use crate::redis::harness::{Cluster, assert_starts, until};
 
@@ -62,4 +62,17 @@ fn a_node_with_a_fallback_level_refers_a_refused_client_to_the_other_side() {
     assert_eq!(map.matches(&format!("[127.0.0.1, :{port},")).count(), 2, "n1 keeps the other slots: {map}");
     assert_eq!(discovery.line("SENTINEL get-master-addr-by-name mymaster"), "(nil)");
     assert_eq!(discovery.line("SENTINEL get-master-addr-by-name mymaster"), format!("[127.0.0.1, {port}]"));
+}
+
+const ASK_MASTER: &str = "SENTINEL get-master-addr-by-name shop";
+
+/// Waits until all nodes name n1, which ranks first for a client on 127.0.0.1.
+fn until_all_name_n1(cluster: &Cluster) {
+    let (mut sentinels, n1) = ([1, 2, 3].map(|node| cluster.resp(node)), format!("[127.0.0.1, {}]", cluster.port(1)));
+    until("all nodes name n1", || sentinels.iter_mut().all(|sentinel| sentinel.line(ASK_MASTER) == n1));
+}
+
+#[test]
+fn all_sentinels_name_the_same_master() {
+    until_all_name_n1(&Cluster::shared());
 }

@@ -1,5 +1,6 @@
 //! The state of one connection: its [`Session`], and its [`Client`], which other tasks can read too.
 
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -52,6 +53,8 @@ pub(super) struct ClientState {
     asks_every_master: AtomicBool,
     /// True if the client has connected to the port for cluster clients, and so can follow a `MOVED`.
     pub is_on_cluster_port: AtomicBool,
+    /// True once the client has sent `ROLE`, with which Sentinel clients verify their master.
+    pub has_checked_role: AtomicBool,
     /// The number of subscriptions, indexed by [`Topic`](crate::api::resp::pubsub::Topic).
     pub subscriptions: [AtomicUsize; 3],
     /// The bytes of input that have been received and not yet parsed.
@@ -158,6 +161,11 @@ impl Client {
 
     pub(super) fn origin(&self) -> Origin {
         Origin { protocol: Protocol::Resp, address: self.peer.parse().ok() }
+    }
+
+    /// Returns the client's IP address, in the same form whether the node listens on IPv4 or on IPv6.
+    pub(super) fn host(&self) -> Option<IpAddr> {
+        self.origin().address.map(|address| address.ip().to_canonical())
     }
 
     /// Returns the namespace that the connection has chosen with `SELECT`.

@@ -180,8 +180,6 @@ pub struct Server {
     cut_off: CutOffCache,
     /// True once a client has used this node as a Sentinel.
     pub(super) has_sentinel_clients: AtomicBool,
-    /// True once this node has named itself in a slot map while it was cut off.
-    pub(super) has_kept_slots: AtomicBool,
     pub(super) referrals: Referrals,
     pub(super) scripts: Scripts,
     pub(super) broker: Arc<Broker>,
@@ -225,7 +223,6 @@ impl Server {
             settings,
             cut_off: CutOffCache::default(),
             has_sentinel_clients: AtomicBool::new(false),
-            has_kept_slots: AtomicBool::new(false),
             referrals: Referrals::default(),
             scripts: Scripts::new(settings.units, memory),
             broker: Arc::default(),

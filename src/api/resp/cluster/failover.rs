@@ -141,10 +141,11 @@ pub(in crate::api::resp) fn may_be_unavailable(
         && (is_serial || !serves(&layout, &up, node.me(), nodes, consistency))
 }
 
-/// Decides whether one connection belongs to a cluster client that should be disconnected from a cut-off node.
+/// Decides whether one connection should be disconnected from a cut-off node.
 ///
-/// RESP has no handshake that identifies a cluster client. A connection counts as one if it names a client library
-/// (libraries reconnect automatically) and sends only keys that a slot map would route to this node.
+/// RESP has no handshake that identifies a cluster or Sentinel client. A client that names its library or sends `ROLE`
+/// reconnects automatically. It is disconnected at once if it sends only keys that a slot map would route to this node, and
+/// otherwise after a second of errors.
 pub(in crate::api::resp) struct ClusterClient {
     /// The first distinct slots that the connection used.
     slots: Vec<u16>,
@@ -190,22 +191,20 @@ impl ClusterClient {
 
     /// Records that the cut-off node rejected a command. Returns true if the connection should be closed in place of
     /// the error, which makes the client reload its slot map and retry on another node.
-    ///
-    /// `has_kept_slots` is true if the node has named itself in a slot map while it was cut off.
-    pub fn record_rejection(&mut self, node: &dyn NodeInfo, client: &Client, has_kept_slots: bool) -> bool {
+    pub fn record_rejection(&mut self, node: &dyn NodeInfo, client: &Client) -> bool {
         let now_ms = node.wall_ms();
         let rejected_since_ms = *self.rejected_since_ms.get_or_insert(now_ms);
         let is_old = |since_ms: u64| now_ms.saturating_sub(since_ms) >= QUIET_MS;
-        if !self.is_quiet(now_ms) || client.texts().library.is_empty() {
+        let reconnects = client.state.has_checked_role.load(Ordering::Relaxed) || !client.texts().library.is_empty();
+        if !self.is_quiet(now_ms) || !reconnects {
             return false;
         }
         match self.worst_rank(node) {
             Some(0) => true,
-            // A map loaded while the first owner was down names the second. That is weaker evidence, so the client
-            // first gets the real error for a while.
-            Some(1) => is_old(rejected_since_ms),
-            Some(_) => client.reads_replicas.load(Ordering::Relaxed) || has_kept_slots && is_old(rejected_since_ms),
-            None => false,
+            Some(_) if client.reads_replicas.load(Ordering::Relaxed) => true,
+            // The client may have an old map, or a master that another node has named. It may also have only this
+            // address, so it first gets the real error for a while.
+            _ => is_old(rejected_since_ms),
         }
     }
 

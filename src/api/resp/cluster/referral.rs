@@ -38,7 +38,7 @@ pub(in crate::api::resp) struct Referrals(Mutex<BTreeMap<Option<IpAddr>, Referra
 impl Referrals {
     /// Records that the cut-off node refused a command on `slot`, with an error or by closing the connection.
     pub fn record(&self, client: &Client, slot: Option<u16>, is_closed: bool, now_ms: u64) {
-        let (host, mut hosts) = (host_of(client), lock(&self.0));
+        let (host, mut hosts) = (client.host(), lock(&self.0));
         let last = hosts.remove(&host).filter(|last| last.is_recent(now_ms)).unwrap_or_default();
         if hosts.len() >= HOSTS_MAX {
             hosts.pop_first();
@@ -49,22 +49,18 @@ impl Referrals {
 
     /// Returns the slot that the client's map should assign to the unreachable members.
     pub fn slot(&self, client: &Client, now_ms: u64) -> Option<u16> {
-        lock(&self.0).get(&host_of(client)).filter(|last| last.is_recent(now_ms))?.slot
+        lock(&self.0).get(&client.host()).filter(|last| last.is_recent(now_ms))?.slot
     }
 
     /// Returns true once for each closed connection of the client's host. A Sentinel client that asks again has found no
     /// other master.
     pub fn take_disconnect(&self, client: &Client, now_ms: u64) -> bool {
         let mut hosts = lock(&self.0);
-        let Some(last) = hosts.get_mut(&host_of(client)) else { return false };
+        let Some(last) = hosts.get_mut(&client.host()) else { return false };
         let is_due = last.is_recent(now_ms) && last.disconnects > 0;
         last.disconnects -= u8::from(is_due);
         is_due
     }
-}
-
-fn host_of(client: &Client) -> Option<IpAddr> {
-    client.origin().address.map(|address| address.ip())
 }
 
 #[cfg(test)]

@@ -8,7 +8,6 @@
 //! scan only masters, and would skip a node that they first saw listed as a replica.
 
 use std::fmt::Write;
-use std::sync::atomic::Ordering;
 
 use super::prelude::*;
 use crate::api::resp::cluster::failover;
@@ -89,7 +88,6 @@ fn refer(call: &Call<'_>, facts: &dyn NodeInfo) -> Option<Range> {
     if !failover::is_cut_off(facts, consistency) || failover::sends_clients_away(facts, consistency) {
         return None;
     }
-    call.server.has_kept_slots.store(true, Ordering::Relaxed);
     let slot = u32::from(call.server.referrals.slot(&call.session.client, facts.wall_ms())?);
     let master = ranges(facts, &failover::other_side(facts)).iter().find(|range| range.to >= slot)?.master;
     Some(Range { from: slot, to: slot, master, replicas: Vec::new() })

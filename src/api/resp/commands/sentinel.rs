@@ -1,7 +1,7 @@
 //! `SENTINEL` and `ROLE`: presents every node as a Sentinel and as a master, so that a Sentinel client finds a live node.
 //!
-//! A node names itself while it can serve, so clients spread as their lists of Sentinels do. A node that is cut off cannot
-//! tell which of its peers are alive. It names no master, which makes the client ask its next Sentinel.
+//! A node that is cut off cannot tell which of its peers are alive. It names no master, which makes the client ask its next
+//! Sentinel.
 
 use std::sync::atomic::Ordering;
 
@@ -10,9 +10,8 @@ use bytes::Bytes;
 use super::cluster::node_id;
 use super::prelude::*;
 use crate::api::resp::cluster::failover::{is_cut_off, sends_clients_away};
-use crate::api::resp::cluster::node_info::NodeInfo;
-use crate::api::resp::cluster::placement::{Placement, address};
-use crate::ring::layout::Member;
+use crate::api::resp::cluster::placement::Placement;
+use crate::api::resp::cluster::ranking::{Instance, rank};
 
 pub const COMMANDS: &[Command] = &[
     plain("role", 1, NOSCRIPT | LOADING | STALE | FAST, "cluster", "Report the role `master`", role),
@@ -22,7 +21,8 @@ pub const COMMANDS: &[Command] = &[
 /// The service that `SENTINEL MASTERS` lists. The other subcommands accept any name.
 const SERVICE: &[u8] = b"mymaster";
 
-fn role(_: &mut Call<'_>) -> Result<Plan, Refusal> {
+fn role(call: &mut Call<'_>) -> Result<Plan, Refusal> {
+    call.session.client.state.has_checked_role.store(true, Ordering::Relaxed);
     Ok(Plan::Now(Frame::Array(vec![Frame::text("master"), Frame::Integer(0), Frame::Array(Vec::new())])))
 }
 
@@ -52,26 +52,13 @@ fn sentinel(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     Ok(Plan::Now(frame))
 }
 
-/// One member, as a Sentinel describes it.
-struct Instance {
-    id: String,
-    host: String,
-    port: u16,
-    is_me: bool,
-    can_serve: bool,
-    /// True if the member is catching up, stopping or slow, so that any other is a better master.
-    yields: bool,
-}
-
-impl Instance {
-    fn entry(&self, name: Frame, kind: &str, further: Vec<(&'static str, String)>) -> Frame {
-        let flags = if self.can_serve { kind.to_owned() } else { format!("{kind},s_down") };
-        let common =
-            [("ip", self.host.clone()), ("port", self.port.to_string()), ("runid", self.id.clone()), ("flags", flags)];
-        let mut fields = vec![("name", name)];
-        fields.extend(common.into_iter().chain(further).map(|(field, value)| (field, Frame::text(value))));
-        Frame::map(fields)
-    }
+fn entry(instance: &Instance, name: Frame, kind: &str, further: Vec<(&'static str, String)>) -> Frame {
+    let Instance { id, host, port, can_serve, .. } = instance;
+    let flags = if *can_serve { kind.to_owned() } else { format!("{kind},s_down") };
+    let common = [("ip", host.clone()), ("port", port.to_string()), ("runid", node_id(*id)), ("flags", flags)];
+    let mut fields = vec![("name", name)];
+    fields.extend(common.into_iter().chain(further).map(|(field, value)| (field, Frame::text(value))));
+    Frame::map(fields)
 }
 
 /// All members. The first is the master, and the others are its replicas.
@@ -82,23 +69,8 @@ impl Service {
     fn discover(call: &Call<'_>) -> Self {
         call.server.has_sentinel_clients.store(true, Ordering::Relaxed);
         let placement = Placement::of(call.facts);
-        let (layout, up) = placement.layout();
         let sends_away = sends_clients_away(&placement, &call.session.consistency);
-        let is_stopping = call.server.node().is_some_and(|node| node.is_draining() || node.failure().is_some());
-        let view = call.server.node().map(|node| node.as_member().view());
-        let describe = |(member, is_up): (&Member, bool)| {
-            let (is_me, (mut host, port)) = (member.id == placement.me(), address(member));
-            // Unlike a cluster client, a Sentinel client does not replace the empty host of a wildcard address.
-            if host.is_empty() {
-                host = host_of(if is_me { &call.session.client.local } else { &member.quic });
-            }
-            let is_unfit = sends_away || is_me && is_stopping;
-            let yields = view.as_ref().is_some_and(|view| view.yields(member.id));
-            Instance { id: node_id(member.id), host, port, is_me, can_serve: is_up && !is_unfit, yields }
-        };
-        let mut instances: Vec<Instance> = layout.members.iter().zip(up).map(describe).collect();
-        instances.sort_by_key(|instance| (!instance.can_serve, instance.yields, !instance.is_me));
-        Self(instances)
+        Self(rank(&placement, call.server.node().as_ref(), &call.session.client, sends_away))
     }
 
     /// Like [`Self::discover`], but names no master to a client that this cut-off node has just disconnected.
@@ -127,7 +99,7 @@ impl Service {
             ("num-other-sentinels", self.others().count().to_string()),
             ("quorum", "1".to_owned()),
         ];
-        Some(master.entry(Frame::Bulk(name), "master", further))
+        Some(entry(master, Frame::Bulk(name), "master", further))
     }
 
     fn others(&self) -> impl Iterator<Item = &Instance> {
@@ -136,7 +108,7 @@ impl Service {
 
     fn sentinel_entries(&self) -> Frame {
         Frame::Array(
-            self.others().map(|other| other.entry(Frame::text(other.id.clone()), "sentinel", Vec::new())).collect(),
+            self.others().map(|other| entry(other, Frame::text(node_id(other.id)), "sentinel", Vec::new())).collect(),
         )
     }
 
@@ -148,13 +120,8 @@ impl Service {
                 ("master-host", master.host.clone()),
                 ("master-port", master.port.to_string()),
             ];
-            replica.entry(Frame::text(format!("{}:{}", replica.host, replica.port)), "slave", further)
+            entry(replica, Frame::text(format!("{}:{}", replica.host, replica.port)), "slave", further)
         };
         Frame::Array(replicas.iter().map(describe).collect())
     }
-}
-
-/// Returns the host of `host:port`, without the brackets of an IPv6 address.
-fn host_of(endpoint: &str) -> String {
-    endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host).trim_matches(['[', ']']).to_owned()
 }

@@ -189,13 +189,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         // A Sentinel client seeks a master only when it connects, and nothing marks its connections to that master.
         let may_rediscover =
             self.server.has_sentinel_clients.load(Ordering::Relaxed) && self.cluster_client.is_quiet(backend.wall_ms());
-        let has_kept_slots = self.server.has_kept_slots.load(Ordering::Relaxed);
         !self.server.settings.retry_prefixes
             && self.queue.is_empty()
             && self.overflow.is_none()
             && (self.session.consistency, self.session.timeout_ms) == (defaults.consistency, defaults.timeout_ms)
             && !self.session.client.state.guarantees.would_be_lost()
             && self.server.is_cut_off(backend)
-            && (may_rediscover || self.cluster_client.record_rejection(backend, &self.session.client, has_kept_slots))
+            && (may_rediscover || self.cluster_client.record_rejection(backend, &self.session.client))
     }
 }

@@ -1,8 +1,9 @@
 //! Tests of how a cut-off node steers cluster clients away.
 
 use super::*;
+use crate::api::resp::client_state::Client;
 use crate::api::resp::cluster::failover::{ClusterClient, advertised_liveness, retry_prefix};
-use crate::api::resp::cluster::redirect;
+use crate::api::resp::cluster::{ranking, redirect};
 use crate::api::resp::{ServerSettings, commands};
 use crate::data::consistency::Level;
 use crate::ring::slot;
@@ -85,26 +86,28 @@ async fn a_cluster_client_is_disconnected_unless_its_connection_is_new() {
     assert_eq!(client.ask(set_with_rank(0)).await, "");
 }
 
+/// Such a client has an old map, or got this node from another Sentinel.
 #[tokio::test]
-async fn a_client_with_an_old_map_is_disconnected_after_a_second_of_errors() {
+async fn any_client_that_reconnects_is_disconnected_after_a_second_of_errors() {
     let node = node_seeing("+--");
-    let mut client = library_client(&node).await;
-    node.state().wall_ms = 5_000;
-    client.expect(set_with_rank(1), no_replicas()).await;
-    node.state().wall_ms = 6_000;
-    assert_eq!(client.ask(set_with_rank(1)).await, "");
+    let mut verifier = TestClient::with(&node);
+    verifier.expect("ROLE\r\n", "*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n").await;
+    for (mut client, rank) in [(library_client(&node).await, 1), (library_client(&node).await, 2), (verifier, 2)] {
+        node.state().wall_ms = 5_000;
+        client.expect(set_with_rank(rank), no_replicas()).await;
+        node.state().wall_ms = 6_000;
+        assert_eq!(client.ask(set_with_rank(rank)).await, "");
+    }
 }
 
 #[tokio::test]
 async fn other_clients_keep_their_connection_and_get_the_error() {
     let (node, majority) = (node_seeing("+--"), node_seeing("++-"));
-    let mut unrouted = library_client(&node).await;
-    unrouted.expect(set_with_rank(2), no_replicas()).await;
     let mut with_own_level = library_client(&node).await;
     with_own_level.expect("TW.CONSISTENCY OWNERS yes\r\n", "+OK\r\n").await;
     let mut with_bound = library_client(&node).await;
     with_bound.expect("TW.CONSISTENCY MAXAGE 500\r\n", "+OK\r\n").await;
-    let mut clients = [TestClient::with(&node), unrouted, with_own_level, with_bound, library_client(&majority).await];
+    let mut clients = [TestClient::with(&node), with_own_level, with_bound, library_client(&majority).await];
     for now_ms in [5_000, 10_000] {
         (node.state().wall_ms, majority.state().wall_ms) = (now_ms, now_ms);
         for client in &mut clients {
@@ -187,10 +190,33 @@ fn an_outdated_map_is_redirected_for_one_slot_at_a_time() {
     assert_eq!(commands.map(|(slot, now_ms)| client.record_misrouted(slot, now_ms)), [true, false, true, false, true]);
 }
 
+/// Returns the port of the master of a client that connects from `peer`.
+fn master_for(peer: &str, up: &str) -> u16 {
+    ranking::rank(&node_seeing(up), None, &Client::new(0, peer.into(), String::new(), 0), false)[0].port
+}
+
+#[test]
+fn sentinel_clients_spread_by_host_and_move_only_with_their_master() {
+    let mut counts = BTreeMap::<u16, usize>::new();
+    for host in 0..=255 {
+        let peer = format!("10.0.0.{host}:1");
+        let master = master_for(&peer, "+++");
+        *counts.entry(master).or_default() += 1;
+        assert_eq!(master_for(&format!("[::ffff:10.0.0.{host}]:2"), "+++"), master);
+        assert_eq!(master_for(&peer, "++-") == master, master != 7003);
+    }
+    assert!(counts.len() == 3 && counts.values().all(|count| *count > 50), "{counts:?}");
+}
+
+fn address_reply(port: u16) -> String {
+    format!("*2\r\n$9\r\n127.0.0.1\r\n$4\r\n{port}\r\n")
+}
+
+/// A [`TestClient`] ranks the members in the order n2, n1, n3.
 #[tokio::test]
-async fn a_sentinel_names_itself_while_it_can_serve() {
-    let at = |port: u16| format!("*2\r\n$9\r\n127.0.0.1\r\n$4\r\n{port}\r\n");
-    for (up, master) in [("+++", at(7001)), ("+-+", at(7001)), ("-++", at(7002)), ("+--", "*-1\r\n".to_owned())] {
+async fn a_sentinel_names_the_first_member_that_can_serve() {
+    let at = address_reply;
+    for (up, master) in [("+++", at(7002)), ("+-+", at(7001)), ("-++", at(7002)), ("+--", "*-1\r\n".to_owned())] {
         TestClient::with(&node_seeing(up)).expect("SENTINEL get-master-addr-by-name any\r\n", master).await;
     }
 }
@@ -200,11 +226,11 @@ async fn a_sentinel_describes_the_members_and_refuses_other_subcommands() {
     for (up, command, present, absent) in [
         ("+++", "ROLE", "*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n", "ERR"),
         ("+++", "SENTINEL masters", "mymaster", "s_down"),
-        ("+--", "SENTINEL masters", "master,s_down", "\n7002\r"),
+        ("+--", "SENTINEL masters", "master,s_down", "\n7003\r"),
         ("+++", "SENTINEL master shop", "shop", "mymaster"),
         ("++-", "SENTINEL sentinels shop", "sentinel,s_down", "\n7001\r"),
-        ("+++", "SENTINEL replicas shop", "127.0.0.1:7003", "127.0.0.1:7001"),
-        ("++-", "SENTINEL slaves shop", "slave,s_down", "127.0.0.1:7001"),
+        ("+++", "SENTINEL replicas shop", "127.0.0.1:7003", "127.0.0.1:7002"),
+        ("++-", "SENTINEL slaves shop", "slave,s_down", "127.0.0.1:7002"),
         ("+++", "SENTINEL master", "-ERR wrong number of arguments", "flags"),
         ("+++", "SENTINEL failover shop", "-ERR unknown subcommand", "flags"),
     ] {
