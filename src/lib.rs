@@ -27,7 +27,7 @@
 //! A layer imports only layers to its left. `tests/architecture.rs` enforces this order:
 //!
 //! ```text
-//! data < ring < wire < storage < node < net < {host, client} < api < {admin, sim} < config < {devcluster, transfer} < cli
+//! data < ring < wire < storage < node < {net, records} < {host, client} < api < {admin, sim} < config < {devcluster, transfer} < cli
 //! ```
 //!
 //! | Layer | Job |
@@ -38,6 +38,7 @@
 //! | `storage` | an ordered byte store with atomic batches, in RocksDB or in memory |
 //! | `node` | a node's decisions: coordination, replication, repair, garbage collection, membership |
 //! | `net` | QUIC connections with mutual TLS |
+//! | `records` | the records of import and export, and the payload of `DUMP` |
 //! | `host` | runs `node` on a real machine: tasks, clocks, commits and peer connections |
 //! | `client` | the Rust client library |
 //! | `api` | the Redis protocol and HTTP frontends |
@@ -87,6 +88,8 @@ pub mod fuzzing;
 pub mod host;
 #[cfg(not(all(test, feature = "engine-tests")))]
 pub mod net;
+#[cfg(not(all(test, feature = "engine-tests")))]
+mod records;
 #[cfg(not(all(test, feature = "engine-tests")))]
 #[doc(hidden)]
 pub mod sim;

@@ -1,13 +1,10 @@
-//! Formats bytes, tables, sizes, durations and counts as text, and bytes as JSON.
+//! Formats bytes, tables, sizes, durations and counts as text, and re-exports the JSON form of bytes.
 
 use std::fmt::Write;
 use std::time::Duration;
 
-use base64::prelude::{BASE64_STANDARD, Engine};
-use bytes::Bytes;
-use serde_json::{Value, json};
-
 use crate::net::secret::{is_invisible, private_key_start};
+pub use crate::records::json::{bytes_of_json, json_bytes};
 
 /// Escapes the control and invisible characters of a message, except newline and tab. A message that quotes a private key
 /// ends there, because a damaged key has no certain end.
@@ -50,34 +47,6 @@ pub fn text(bytes: &[u8]) -> String {
 /// cannot look like two.
 pub(crate) fn one_line(bytes: &[u8]) -> String {
     text(bytes).replace('\n', "\\n")
-}
-
-/// Encodes bytes as a JSON string, or as `{"base64": "..."}` if they are not valid UTF-8.
-pub fn json_bytes(bytes: &[u8]) -> Value {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => Value::String(text.to_owned()),
-        Err(_) => json!({ "base64": BASE64_STANDARD.encode(bytes) }),
-    }
-}
-
-/// Decodes the output of [`json_bytes`]. A JSON integer is accepted as its decimal text. The error message lists the
-/// accepted forms.
-pub fn bytes_of_json(value: &Value) -> Result<Bytes, String> {
-    match value {
-        Value::String(text) => Ok(Bytes::copy_from_slice(text.as_bytes())),
-        Value::Number(number) if number.is_f64() => {
-            Err(format!("{number} may have been written otherwise: put it in quotes"))
-        }
-        Value::Number(number) => Ok(Bytes::from(number.to_string())),
-        Value::Object(fields) => match (fields.len(), fields.get("base64")) {
-            (1, Some(Value::String(text))) => {
-                let decoded = BASE64_STANDARD.decode(text);
-                decoded.map(Bytes::from).map_err(|error| format!("the base64 is damaged: {error}"))
-            }
-            _ => Err("an object may only be {\"base64\": \"...\"} here".into()),
-        },
-        _ => Err("use a string, a number or {\"base64\": \"...\"}".into()),
-    }
 }
 
 /// Formats bytes as lower-case hexadecimal digits.
@@ -155,8 +124,6 @@ pub fn count(number: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
 
     #[test]
@@ -185,13 +152,5 @@ mod tests {
         assert_eq!(text("naïve".as_bytes()), "naïve");
         assert_eq!(text(b"\x1b[31m"), "\\u{1b}[31m");
         assert_eq!(text(b"\xff\"a"), "\"\\xff\\\"a\"");
-    }
-
-    proptest! {
-        #[test]
-        fn bytes_round_trip_through_json(bytes in prop::collection::vec(any::<u8>(), 0..64), text in ".*") {
-            prop_assert_eq!(bytes_of_json(&json_bytes(&bytes)), Ok(Bytes::from(bytes)));
-            prop_assert_eq!(bytes_of_json(&json_bytes(text.as_bytes())), Ok(Bytes::from(text)));
-        }
     }
 }

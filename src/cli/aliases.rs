@@ -11,7 +11,7 @@ pub mod local {
 }
 
 pub mod ndjson {
-    pub use crate::transfer::ndjson::*;
+    pub use crate::records::ndjson::*;
 }
 
 pub mod process {

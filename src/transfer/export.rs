@@ -1,4 +1,4 @@
-//! Exports keys as NDJSON records that import can read (see `ndjson`).
+//! Exports keys as NDJSON records that import can read (see `records::ndjson`).
 //!
 //! The export scans all partitions and reads several keys concurrently at the requested consistency level. It is not a
 //! snapshot: concurrent writes may or may not be included. Collections are streamed one page at a time, so records
@@ -18,9 +18,7 @@ use bytes::Bytes;
 use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
 
-use super::ndjson::{Item, Part};
 use super::overload::OverloadQueue;
-use super::record::{ListPart, Record};
 use crate::admin::lock::FolderLock;
 use crate::admin::progress::Progress;
 use crate::admin::{CliError, format};
@@ -32,6 +30,8 @@ use crate::data::sorted::Selection;
 use crate::data::stream::StreamOp;
 use crate::data::types::Type;
 use crate::node::stream_copy::{Piece, StreamReader};
+use crate::records::ndjson::{Item, Part};
+use crate::records::record::{ListPart, Record};
 use crate::wire::message::{GLANCE, PAGE_PLACES};
 
 /// The number of keys requested per scan page.

@@ -6,8 +6,4 @@ pub(crate) mod export;
 pub(crate) mod from_redis;
 pub(crate) mod import;
 pub(crate) mod journal;
-pub(crate) mod ndjson;
-mod ndjson_streams;
-mod ndjson_types;
 pub(crate) mod overload;
-pub(crate) mod record;

@@ -245,10 +245,10 @@ WAITS = {
     "XADD awaited 5-* $member $value": "XREAD BLOCK 0 STREAMS absent awaited $start 0",
     "ZADD awaited ($score $member)...": "(BZPOPMIN absent awaited 0|BZPOPMAX awaited 0|BZMPOP 0 1 awaited MIN COUNT 2)",
 }
-# The replies of these commands describe the server or the connection, so they differ by design.
+# The replies of these commands describe the server, the connection or a value's encoding, so they differ by design.
 NOT_COMPARED = {
     *"ACL ASKING AUTH CLIENT CLUSTER COMMAND CONFIG HELLO INFO LOLWUT OBJECT QUIT READONLY READWRITE RESET".split(),
-    *"ROLE SENTINEL SLOWLOG TIME WAIT".split(),
+    *"DUMP RESTORE ROLE SENTINEL SLOWLOG TIME WAIT".split(),
 }
 
 

@@ -13,6 +13,7 @@
 //!  server       connection and introspection commands, unsupported commands
 //!  tidewater    TW.*: consistency, receipts, siblings, operation IDs
 //!  copy         RENAME, COPY, MOVE, SMOVE and SETRANGE
+//!  dump         DUMP and RESTORE
 //!  databases    SELECT, flushes and key counts
 //!  pubsub       publish/subscribe
 //!  notifications  keyspace events
@@ -41,6 +42,7 @@ mod clients;
 mod collections;
 mod copy;
 mod databases;
+mod dump;
 mod failover;
 mod harness;
 mod keys;

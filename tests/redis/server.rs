@@ -185,7 +185,7 @@ fn unsupported_commands_are_rejected_with_the_reason() {
         (&["FCALL f 0", "FUNCTION LIST"], "function libraries are not stored"),
         (&["SWAPDB 0 1", "LCS %a %b"], "its keys live on different nodes"),
         (&["PFSELFTEST"], "it inspects Redis's own encoding"),
-        (&["DUMP %k", "RESTORE %k 0 a"], "a value's history of writes cannot leave its cluster"),
+        (&["MIGRATE host 1 %k 0 1"], "nodes do not connect to other servers"),
         (&["SAVE", "BGSAVE", "WAITAOF 0 0 0"], "every write is kept on disk already"),
         (&["REPLICAOF no one"], "there is no master and nothing to promote"),
         (&["SHUTDOWN NOSAVE", "DEBUG sleep 1"], "the node is run from its command line"),

@@ -37,7 +37,7 @@ READS = {
     "GETRANGE SUBSTR": "@text 0 1",
     "GETBIT BITPOS": "@text 1",
     "BITFIELD_RO": "@text GET u8 0",
-    "SMEMBERS SCARD SRANDMEMBER SUNION SINTER SDIFF": "@set",
+    "SMEMBERS SCARD SRANDMEMBER SUNION SINTER SDIFF DUMP": "@set",
     "SISMEMBER SMISMEMBER SSCAN": "@set 0",
     "SINTERCARD": "1 @set",
     "HGETALL HLEN HKEYS HVALS HRANDFIELD": "@hash",
@@ -73,6 +73,7 @@ WRITES = {
     "BITFIELD": "@new SET u8 0 1",
     "BITOP": "OR @new @text",
     "RENAME RENAMENX COPY": "@set @new",
+    "RESTORE": '@new 0 TWDUMP:1:d8a2755118c52883:{"key":"","set":["a"]}',
     "MOVE": "@text 1",
     "SREM": "@set a",
     "SPOP": "@set",
@@ -112,7 +113,7 @@ WRITES = {
 READS, WRITES = ([f"{name} {rest}" for names, rest in of.items() for name in names.split()] for of in (READS, WRITES))
 SERIAL_ONLY = ["MSETNX @new 1", "SET @text 2 IFEQ 1"]
 BLOCKING = "B[LRZ]"
-WITHOUT_ID = rf"{BLOCKING}|BITFIELD|SETBIT|SETRANGE|L?MOVE|RPOPLPUSH|RENAME|Z\w+STORE"
+WITHOUT_ID = rf"{BLOCKING}|BITFIELD|SETBIT|SETRANGE|L?MOVE|RPOPLPUSH|RENAME|RESTORE|Z\w+STORE"
 SCANS = ["SCAN 0", "KEYS none", "DBSIZE", "RANDOMKEY", "FLUSHDB", "FLUSHALL", "TW.CHANGES 0"]
 OTHER_EFFECTS = ["PUBLISH a b", "SPUBLISH a b", "SCRIPT LOAD return", "SCRIPT FLUSH", "ACL SETUSER a", "ACL DELUSER a"]
 SCRIPT = "EVAL return(redis.call(unpack(ARGV))) 1 @new"

@@ -160,17 +160,21 @@ const THIRD_ROWS: &[(Base, &str, &str)] = &[
     (READ, "keyspace slow", "tw.changes"),
 ];
 
+/// The commands that the fourth edition adds.
+const FOURTH_ROWS: &[(Base, &str, &str)] =
+    &[(READ, "keyspace slow", "dump"), (WRITE, "keyspace slow dangerous", "restore")];
+
 /// The commands that no rule can remove: those that need no login, and the prefixes of other commands.
 pub(crate) const ALWAYS_ALLOWED: [&str; 6] = ["auth", "hello", "quit", "reset", "tw.id", "tw.with"];
 
 /// The Redis commands that Tidewater refuses. Rules may name them, so that a Redis user's definition can be copied.
 const UNSUPPORTED: &str = "\
-     bgrewriteaof bgsave debug dump failover fcall fcall_ro function geoadd geodist geohash geopos georadius \
+     bgrewriteaof bgsave debug failover fcall fcall_ro function geoadd geodist geohash geopos georadius \
      georadiusbymember geosearch geosearchstore lastsave latency lcs migrate module monitor pfdebug pfselftest \
-     psync replconf replicaof restore restore-asking save shutdown slaveof sort sort_ro swapdb sync waitaof";
+     psync replconf replicaof restore-asking save shutdown slaveof sort sort_ro swapdb sync waitaof";
 
 static COMMANDS: LazyLock<BTreeMap<&str, CommandInfo>> = LazyLock::new(|| {
-    let editions = [(ROWS, 1_u8), (ADDED_ROWS, 2), (THIRD_ROWS, 3)];
+    let editions = [(ROWS, 1_u8), (ADDED_ROWS, 2), (THIRD_ROWS, 3), (FOURTH_ROWS, 4)];
     let rows = editions.into_iter().flat_map(|(rows, edition)| rows.iter().map(move |row| (row, edition)));
     let each = rows.flat_map(|(&(base, groups, names), edition)| {
         names.split(' ').map(move |name| CommandInfo {

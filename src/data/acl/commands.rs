@@ -27,7 +27,7 @@ pub(crate) struct CommandRules {
 }
 
 /// The later editions of the catalog, each with the mark of stored rules that would otherwise be mistaken for older ones.
-const EDITIONS: [(u8, &str); 2] = [(2, "@2"), (3, "@3")];
+const EDITIONS: [(u8, &str); 3] = [(2, "@2"), (3, "@3"), (4, "@4")];
 
 fn entries(names: &BTreeSet<String>) -> impl Iterator<Item = &'static CommandInfo> {
     names.iter().filter_map(|name| catalog::named(name))
@@ -110,7 +110,7 @@ impl CommandRules {
     }
 
     /// Returns a denied command of `category` whose work an unnamed request on one key could do. For example,
-    /// `tidewater explain` shows the value that `-get` withholds. The dangerous commands name no key.
+    /// `tidewater explain` shows the value that `-get` withholds. No such request does the work of a dangerous command.
     pub(super) fn denied_on_a_key(&self, category: Category) -> Option<&'static str> {
         let is_comparable =
             |command: &&CommandInfo| command.base == Base::Category(category) && !command.is_in("dangerous");

@@ -50,7 +50,7 @@ pub(crate) enum Rule {
         is_granted: bool,
     },
     Reset,
-    /// A rule of Redis that concerns `RESTORE` or selectors, which Tidewater does not have.
+    /// A rule of Redis without effect: Tidewater has no selectors, and `RESTORE` checks every payload.
     NotApplicable(&'static str),
 }
 

@@ -17,8 +17,8 @@ use crate::data::stream::{Head, StreamId, StreamOp};
 use crate::data::types::names_reserved_field;
 use crate::net::entropy;
 use crate::node::stream_copy::{GroupPart, Piece};
-use crate::transfer::ndjson::{CHUNK_BYTES, CHUNK_ITEMS, chunks};
-use crate::transfer::record::ListPart;
+use crate::records::ndjson::{CHUNK_BYTES, CHUNK_ITEMS, chunks};
+use crate::records::record::ListPart;
 use crate::wire::codec::MESSAGE_BYTES_MAX;
 use crate::wire::frame::FRAME_BYTES_MAX_DEFAULT;
 

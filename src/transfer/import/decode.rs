@@ -18,7 +18,7 @@ use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 
 use crate::admin::format;
-use crate::transfer::record::Record;
+use crate::records::record::Record;
 
 const BUFFER_BYTES: usize = 64 << 10;
 /// The number of bytes at the start of an input file that are examined to tell NDJSON from other JSON, or to look for a

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 
 use crate::node::stream_copy::Piece;
-use crate::transfer::record::ListPart;
+use crate::records::record::ListPart;
 
 /// The reason why a record with a `list_offset` or a stream's head must not be written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]

@@ -34,8 +34,6 @@ use self::list_ranges::ListRanges;
 use self::sources::{LINE_BYTES_MAX, Line, Reading, Source, files, is_stdin, key_of, read_line};
 use self::writer::{Failure, Fault, MESSAGE_ROOM_BYTES, Writer};
 use super::journal::{Ending, ItemId, Journal};
-use super::ndjson::{Item, Part};
-use super::record::Record;
 use crate::admin::progress::Progress;
 use crate::admin::{CliError, format};
 use crate::client::Client;
@@ -43,6 +41,8 @@ use crate::data::id::Namespace;
 use crate::data::op::Key;
 use crate::data::path::key_hash;
 use crate::host::locks::lock;
+use crate::records::ndjson::{Item, Part};
+use crate::records::record::Record;
 use crate::wire::codec::MESSAGE_BYTES_MAX;
 
 /// The memory budget for items in flight, in KiB. A larger item takes the whole budget and is written alone.

@@ -14,9 +14,9 @@ use crate::data::stream::{Head, StreamOp};
 use crate::data::types::Type;
 use crate::net::entropy;
 use crate::node::stream_copy::{Piece, StreamReader, rest_of_removal};
+use crate::records::ndjson::{CHUNK_BYTES, Item, Step};
+use crate::records::record::Record;
 use crate::transfer::journal::{Journal, PendingItem};
-use crate::transfer::ndjson::{CHUNK_BYTES, Item, Step};
-use crate::transfer::record::Record;
 use crate::wire::frame::FRAME_BYTES_MAX_DEFAULT;
 
 /// The space reserved in a message for everything except the value.
@@ -294,8 +294,8 @@ mod tests {
 
     use super::*;
     use crate::client::tests::Cluster;
+    use crate::records::ndjson::Part;
     use crate::transfer::journal::ItemId;
-    use crate::transfer::ndjson::Part;
 
     #[tokio::test]
     async fn resumed_mixed_item_does_not_expire_a_newer_value() {

@@ -7,21 +7,21 @@
 //! `RENAME`, `RENAMENX` and `MOVE` lock their keys as a transaction does (see `unit`). The lock does not stop
 //! plain writes through another owner, so the removal also checks for such writes where it can.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
 
 use super::databases;
 use super::prelude::*;
 use super::steps::{Batches, STEP_ENTRIES_MAX, check_no_op_id, step, steps, try_step};
+use super::whole_value::{self, Destination};
 use crate::api::resp::retry;
-use crate::data::hyperloglog::{Sketch, SketchOp};
 use crate::data::id::Namespace;
-use crate::data::list::{self, End, ListOp};
-use crate::data::op::{Condition, DeadlineCondition, Key, Op, Reply, RequestError, SetExpiry};
+use crate::data::list::ListOp;
+use crate::data::op::{Condition, Key, Op, Reply, RequestError, SetExpiry};
 use crate::data::sorted::{self, ScoreRule, Scored, Selection, SortedOp};
 use crate::data::types::Type;
-use crate::node::stream_copy::{Piece, StreamReader};
+use crate::records::value::Value;
 
 pub const COMMANDS: &[Command] = &[
     two_keys(keyed("rename", 3, WRITE | ISOLATED, "generic", "Rename a key", rename)),
@@ -42,8 +42,6 @@ pub const COMMANDS: &[Command] = &[
 const RETRY_LOSES_WRITES: &str = "a retry could lose newer writes to the key";
 const SAME_KEY: &str = "ERR source and destination objects are the same";
 const MOVES_SIBLINGS: &str = "ERR siblings cannot be moved, because a concurrent TW.PUT could be lost: use COPY";
-const MIXED: &str = "ERR the key holds values of several types after concurrent writes: copy it with `tidewater \
-                     export` and `tidewater import`";
 
 const fn two_keys(command: Command) -> Command {
     Command { keys: (1, 2, 1), ..command }
@@ -137,162 +135,64 @@ impl Transfer {
     /// Reads the value and then its expiry. In the other order, a value could be copied without the expiry that it was
     /// written with.
     fn read(self, types: &[Type]) -> Plan {
-        let &[kind] = types else { return Plan::Now(Frame::error(MIXED)) };
-        let op = match kind {
-            Type::String => Op::Get,
-            Type::Set => Op::SetMembers,
-            Type::Hash => Op::HashAll,
-            Type::SortedSet => return self.read_sorted_set(Vec::new(), 0),
-            Type::List => return self.read_list(Vec::new(), None),
-            Type::Stream => return self.read_stream(StreamReader::default(), Vec::new()),
-            Type::HyperLogLog => SketchOp::Registers.into_op(),
-            Type::Siblings if self.removes_source => return Plan::Now(Frame::error(MOVES_SIBLINGS)),
-            Type::Siblings => Op::SiblingsGet,
-            Type::Flag => Op::FlagGet,
-        };
-        step(self.from.clone(), op, move |value| self.read_expiry(kind, value))
-    }
-
-    /// Reads the source sorted set from the cursor `from` on. `read` holds the members and scores of the earlier pages.
-    fn read_sorted_set(self, mut read: Vec<(Bytes, Bytes)>, from: u64) -> Plan {
-        let op = SortedOp::Page { from, limit: STEP_ENTRIES_MAX as u32 }.into_op();
-        step(self.from.clone(), op, move |page| {
-            let Reply::PairPage { pairs, next } = page else { return Plan::Now(unexpected(&page)) };
-            read.extend(pairs);
-            match next {
-                Some(from) => self.read_sorted_set(read, from),
-                None => self.read_expiry(Type::SortedSet, Reply::Pairs(read)),
-            }
-        })
-    }
-
-    /// Reads the source list beyond the ID `after`. `read` holds the IDs and values of the earlier pages.
-    fn read_list(self, mut read: Vec<(Bytes, Bytes)>, after: Option<Bytes>) -> Plan {
-        let op = ListOp::Page { from: End::Left, after, skip: 0, limit: STEP_ENTRIES_MAX as u32 }.into_op();
-        step(self.from.clone(), op, move |page| {
-            let Some((elements, next)) = list::page_of(&page) else { return Plan::Now(unexpected(&page)) };
-            read.extend(elements.into_iter().map(|element| (element.id, element.value)));
-            match next {
-                Some(_) => self.read_list(read, next),
-                None => self.read_expiry(Type::List, Reply::Pairs(read)),
-            }
-        })
-    }
-
-    /// Reads the rest of the source stream, of which `pieces` have been read, and writes it.
-    fn read_stream(self, mut reader: StreamReader, mut pieces: Vec<Piece>) -> Plan {
-        let Some(op) = reader.request() else {
-            return self.with_expiry(move |this, at_ms| this.write_stream(pieces, at_ms));
-        };
-        step(self.from.clone(), op, move |reply| {
-            let Ok(piece) = reader.accept(&reply) else { return Plan::Now(unexpected(&reply)) };
-            pieces.extend(piece);
-            self.read_stream(reader, pieces)
-        })
-    }
-
-    fn write_stream(self, pieces: Vec<Piece>, at_ms: Option<u64>) -> Plan {
-        let bytes_max = self.batches.bytes_max;
-        let additions = pieces.iter().flat_map(|piece| piece.writes(bytes_max)).collect();
-        // Entries that were added meanwhile stay in the source.
-        let removed = pieces.iter().rev().filter(|_| self.removes_source);
-        let mut removals: Vec<Op> = removed.flat_map(|piece| piece.removals(bytes_max)).collect();
-        removals.dedup();
-        self.fill(additions, at_ms, move |this| {
-            steps(this.from, removals.into(), source_remains, Box::new(move || Plan::Now(this.done)))
-        })
-    }
-
-    fn read_expiry(self, kind: Type, value: Reply) -> Plan {
-        self.with_expiry(move |this, at_ms| this.write(kind, value, at_ms))
-    }
-
-    fn with_expiry(self, next: impl FnOnce(Self, Option<u64>) -> Plan + Send + 'static) -> Plan {
-        step(self.from.clone(), Op::Deadline, move |expiry| match expiry {
-            Reply::Deadline(Some(at_ms)) => next(self, at_ms),
-            _ => self.without_source(),
-        })
-    }
-
-    fn write(self, kind: Type, value: Reply, at_ms: Option<u64>) -> Plan {
-        let additions: Vec<Op> = match &value {
-            _ if kind == Type::SortedSet => self.batches.score_writes(&sorted::members_of(&value).unwrap_or_default()),
-            _ if kind == Type::HyperLogLog => {
-                Sketch::of_reply(&value).map(|sketch| SketchOp::Merge(sketch).into_op()).into_iter().collect()
-            }
-            Reply::Value(Some(string)) => return self.write_string(string.clone(), at_ms),
-            Reply::Members(members) => self.batches.split(members, Bytes::len, |members| Op::SetAdd { members }),
-            Reply::Pairs(elements) if kind == Type::List => self.list_writes(elements),
-            Reply::Pairs(pairs) => self.hash_writes(pairs),
-            Reply::Siblings { values, .. } => {
-                values.iter().map(|value| Op::SiblingsPut { value: value.clone(), context: None }).collect()
-            }
-            Reply::Bool(true) => vec![Op::FlagSet { on: true }],
-            Reply::Value(None) | Reply::Bool(false) => Vec::new(),
-            other => return Plan::Now(unexpected(other)),
-        };
-        self.fill(additions, at_ms, move |this| this.remove_source(kind, value))
-    }
-
-    /// Writes a collection and its expiry to the destination, and continues with `next`.
-    fn fill(self, additions: Vec<Op>, at_ms: Option<u64>, next: impl FnOnce(Self) -> Plan + Send + 'static) -> Plan {
-        if additions.is_empty() {
-            return self.without_source();
+        if self.removes_source && matches!(types, [Type::Siblings]) {
+            return Plan::Now(Frame::error(MOVES_SIBLINGS));
         }
-        let mut ops = VecDeque::from(additions);
-        if at_ms.is_some() {
-            let expire = Op::SetDeadline { at_ms, condition: DeadlineCondition::Always };
-            // The first expiry covers an interrupted copy. The second covers batches written after the key has expired.
-            if ops.len() > 1 {
-                ops.insert(1, expire.clone());
-            }
-            ops.push_back(expire);
-        }
-        let first = if self.replaces { Op::Delete } else { ops.pop_front().expect("the value has an entry") };
-        retry::begin(self.to.clone(), first, move |_| {
-            steps(self.to.clone(), ops, error::frame, Box::new(move || next(self)))
-        })
-    }
-
-    fn write_string(self, value: Bytes, at_ms: Option<u64>) -> Plan {
-        let expiry = at_ms.map_or(SetExpiry::Never, SetExpiry::At);
-        let condition = if self.replaces { Condition::Always } else { Condition::Absent };
-        retry::begin(self.to.clone(), Op::Set { value: value.clone(), expiry, condition, old: false }, move |written| {
-            if written == Reply::Bool(false) {
-                return Plan::Now(Frame::Integer(0));
-            }
-            if !self.removes_source {
-                return Plan::Now(self.done);
-            }
-            step(self.from.clone(), Op::GetDelete, move |removed| match removed {
-                // Another client changed the source after it was copied. Its write must not be lost.
-                Reply::Value(Some(newer)) if newer != value => {
-                    let op = Op::Set { value: newer, expiry, condition: Condition::Always, old: false };
-                    step(self.to, op, move |_| Plan::Now(self.done))
-                }
-                _ => Plan::Now(self.done),
+        whole_value::read(self.from.clone(), types, move |value| {
+            step(self.from.clone(), Op::Deadline, move |expiry| match (value, expiry) {
+                (Some(value), Reply::Deadline(Some(at_ms))) => self.write(value, at_ms),
+                _ => self.without_source(),
             })
         })
     }
 
-    /// Removes `copied` from the source.
-    fn remove_source(self, kind: Type, copied: Reply) -> Plan {
+    fn write(self, value: Value, at_ms: Option<u64>) -> Plan {
+        let to = Destination {
+            key: self.to.clone(),
+            replaces: self.replaces,
+            occupied: Frame::Integer(0),
+            is_move: self.removes_source,
+            batches: self.batches,
+        };
+        to.write(value, at_ms, move |copied| self.remove_source(copied, at_ms))
+    }
+
+    /// Removes `copied`, whose expiry is `at_ms`, from the source.
+    fn remove_source(self, copied: Value, at_ms: Option<u64>) -> Plan {
+        if !self.removes_source {
+            return Plan::Now(self.done);
+        }
         let ops = match copied {
-            _ if !self.removes_source => Vec::new(),
-            _ if kind == Type::SortedSet => {
-                let copied = sorted::members_of(&copied).into_iter().flatten().collect();
+            Value::String(string) => return self.remove_string(string, at_ms),
+            Value::Hash(pairs) => return self.drain_hash(pairs.into_iter().collect(), 0),
+            Value::SortedSet(members) => {
+                let copied = members.into_iter().collect();
                 return self.drain_sorted_set(SortedDrain { copied, ..SortedDrain::default() });
             }
-            // Elements and members that were added meanwhile stay in the source.
-            Reply::Pairs(elements) if kind == Type::List => {
-                let ids: Vec<Bytes> = elements.into_iter().map(|(id, _)| id).collect();
-                self.batches.split(&ids, Bytes::len, |ids| ListOp::RemoveIds { ids }.into_op())
+            // Elements, members and entries that were added meanwhile stay in the source.
+            Value::List { ids, .. } => self.batches.split(&ids, Bytes::len, |ids| ListOp::RemoveIds { ids }.into_op()),
+            Value::Set(members) => self.batches.split(&members, Bytes::len, |members| Op::SetRemove { members }),
+            Value::Stream(pieces) => {
+                let bytes_max = self.batches.bytes_max;
+                let mut removals: Vec<Op> = pieces.iter().rev().flat_map(|piece| piece.removals(bytes_max)).collect();
+                removals.dedup();
+                removals
             }
-            Reply::Members(members) => self.batches.split(&members, Bytes::len, |members| Op::SetRemove { members }),
-            Reply::Pairs(pairs) => return self.drain_hash(pairs.into_iter().collect(), 0),
-            _ => vec![Op::Delete],
+            Value::HyperLogLog(_) | Value::Siblings(_) | Value::Flag => vec![Op::Delete],
         };
         steps(self.from, ops.into(), source_remains, Box::new(move || Plan::Now(self.done)))
+    }
+
+    fn remove_string(self, copied: Bytes, at_ms: Option<u64>) -> Plan {
+        step(self.from.clone(), Op::GetDelete, move |removed| match removed {
+            // Another client changed the source after it was copied. Its write must not be lost.
+            Reply::Value(Some(newer)) if newer != copied => {
+                let expiry = at_ms.map_or(SetExpiry::Never, SetExpiry::At);
+                let op = Op::Set { value: newer, expiry, condition: Condition::Always, old: false };
+                step(self.to, op, move |_| Plan::Now(self.done))
+            }
+            _ => Plan::Now(self.done),
+        })
     }
 
     /// Removes the source hash page by page from the cursor `from`. Fields that have changed since they were `copied`
@@ -305,7 +205,7 @@ impl Transfer {
                 other => return Plan::Now(unexpected(&other)),
             };
             pairs.retain(|(field, value)| copied.get(field) != Some(value));
-            let (to, changes) = (self.to.clone(), self.hash_writes(&pairs));
+            let (to, changes) = (self.to.clone(), self.batches.field_writes(&pairs));
             let rest = move || match next {
                 Some(from) => self.drain_hash(copied, from),
                 None => try_step(self.from, Op::DeleteRest, source_remains, move |_| Plan::Now(self.done)),
@@ -332,26 +232,6 @@ impl Transfer {
             };
             steps(to, changes.into(), source_remains, Box::new(rest))
         })
-    }
-
-    /// Returns the writes of a list's elements. Two concurrent copies must not double the list, so a copy writes to fixed
-    /// places. Two moves into one key on both sides of a network partition must not overwrite each other, so a move pushes.
-    fn list_writes(&self, elements: &[(Bytes, Bytes)]) -> Vec<Op> {
-        let values: Vec<Bytes> = elements.iter().map(|(_, value)| value.clone()).collect();
-        let mut written = 0;
-        self.batches.split(&values, Bytes::len, |values| {
-            let first = written;
-            written += values.len() as u64;
-            match self.removes_source {
-                true => ListOp::Push { end: End::Right, values, if_exists: false }.into_op(),
-                false => ListOp::Import { first, values }.into_op(),
-            }
-        })
-    }
-
-    fn hash_writes(&self, pairs: &[(Bytes, Bytes)]) -> Vec<Op> {
-        let size = |(field, value): &(Bytes, Bytes)| field.len() + value.len();
-        self.batches.split(pairs, size, |fields| Op::HashSet { fields, absent_only: false })
     }
 }
 

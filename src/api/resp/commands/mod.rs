@@ -11,6 +11,7 @@ pub mod cluster;
 mod copy;
 pub mod counters;
 mod databases;
+mod dump;
 mod feed;
 pub mod hashes;
 mod hyperloglog;
@@ -40,6 +41,7 @@ pub mod strings;
 mod table;
 pub mod tidewater;
 pub mod transactions;
+mod whole_value;
 
 pub use super::context::{Command, Handler};
 pub use super::flags::*;

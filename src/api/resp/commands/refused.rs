@@ -20,10 +20,7 @@ pub(super) const REFUSED: &[(&[&str], &str)] = &[
         "its keys live on different nodes and cannot be changed or compared in one step: read, then write each key separately",
     ),
     (&["PFDEBUG", "PFSELFTEST"], "it inspects Redis's own encoding of a HyperLogLog: use PFCOUNT"),
-    (
-        &["DUMP", "RESTORE", "MIGRATE"],
-        "a value's history of writes cannot leave its cluster: use `tidewater export` and `tidewater import`",
-    ),
+    (&["MIGRATE"], "nodes do not connect to other servers: use DUMP and RESTORE"),
     (
         &["SAVE", "BGSAVE", "BGREWRITEAOF", "LASTSAVE", "WAITAOF"],
         "every write is kept on disk already; use TW.CONSISTENCY DURABLE to wait for fsync",

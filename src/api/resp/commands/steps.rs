@@ -88,6 +88,11 @@ impl Batches {
         ops
     }
 
+    pub fn field_writes(self, pairs: &[(Bytes, Bytes)]) -> Vec<Op> {
+        let size = |(field, value): &(Bytes, Bytes)| field.len() + value.len();
+        self.split(pairs, size, |fields| Op::HashSet { fields, absent_only: false })
+    }
+
     pub fn score_writes(self, members: &[Scored]) -> Vec<Op> {
         let add = |members| SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op();
         self.split(members, |(member, _): &Scored| member.len(), add)

@@ -5,9 +5,9 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 
 use super::{
-    acl, bits, client, cluster, copy, counters, databases, feed, hashes, hyperloglog, info, keys, lists, observability,
-    pops, pubsub, refused, scan, scripting, sentinel, server, setrange, sets, sorted_algebra, sorted_sets,
-    stream_groups, stream_reads, streams, strings, tidewater, transactions,
+    acl, bits, client, cluster, copy, counters, databases, dump, feed, hashes, hyperloglog, info, keys, lists,
+    observability, pops, pubsub, refused, scan, scripting, sentinel, server, setrange, sets, sorted_algebra,
+    sorted_sets, stream_groups, stream_reads, streams, strings, tidewater, transactions,
 };
 use crate::api::resp::context::{Command, find_in};
 use crate::api::resp::protocol::error::Refusal;
@@ -31,6 +31,7 @@ static ALL: LazyLock<Vec<&'static Command>> = LazyLock::new(|| {
         hyperloglog::COMMANDS,
         keys::COMMANDS,
         copy::COMMANDS,
+        dump::COMMANDS,
         setrange::COMMANDS,
         databases::COMMANDS,
         feed::COMMANDS,

@@ -9,8 +9,8 @@
 
 use serde_json::{Value, json};
 
+use super::json::{bytes_of_json, json_bytes};
 use super::ndjson::{list, whole_number};
-use crate::admin::format::{bytes_of_json, json_bytes};
 use crate::data::stream::{Entry, Head, StreamId};
 use crate::data::stream_group::{Consumer, Pending};
 use crate::node::stream_copy::{GroupPart, Piece};
@@ -123,7 +123,7 @@ fn number(value: &Value) -> Result<u64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::transfer::record::Record;
+    use crate::records::record::Record;
 
     #[test]
     fn records_round_trip() {

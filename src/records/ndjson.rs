@@ -30,17 +30,17 @@
 use bytes::Bytes;
 use serde_json::{Map, Value};
 
+use super::json::{bytes_of_json, json_bytes};
 use super::ndjson_types::{Stored, score, sketch};
 use super::record::Record;
-use crate::admin::format::{bytes_of_json, json_bytes};
 use crate::data::decimal::Decimal;
 use crate::data::id::Namespace;
 use crate::data::op::{Condition, DeadlineCondition, Kind, Op, SetExpiry};
 use crate::data::types::{RESERVED, RESERVED_NAME, Type};
 
 /// The maximum number of members or fields in one write request. `CHUNK_BYTES` limits their total size.
-pub(super) const CHUNK_ITEMS: usize = 512;
-pub(super) const CHUNK_BYTES: usize = 1 << 20;
+pub(crate) const CHUNK_ITEMS: usize = 512;
+pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 /// The approximate size limit of one exported line, which a reader must hold in memory. Each member, field or sibling
 /// counts as its length plus `ENTRY_BYTES`.
 const LINE_BYTES: usize = 8 << 20;
@@ -372,7 +372,7 @@ pub(super) fn pairs_json<T>(pairs: &[(Bytes, T)], json: fn(&T) -> Value) -> Valu
 
 /// Splits `items` into chunks of at most `items_max` items and `bytes_max` bytes. A single larger item gets a chunk of
 /// its own.
-pub(super) fn chunks<T: Clone>(
+pub(crate) fn chunks<T: Clone>(
     items: &[T],
     items_max: usize,
     bytes_max: usize,

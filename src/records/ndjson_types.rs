@@ -93,7 +93,7 @@ fn sketch_json(sketch: &Sketch) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use crate::transfer::ndjson::Item;
+    use crate::records::ndjson::Item;
 
     #[test]
     fn records_round_trip() {

@@ -11,9 +11,9 @@
 use bytes::Bytes;
 use serde_json::Value;
 
+use super::json::json_bytes;
 use super::ndjson::{self, CHUNK_BYTES, CHUNK_ITEMS, Item, Step, chunks, whole_number};
 use super::ndjson_streams;
-use crate::admin::format::json_bytes;
 use crate::data::id::Namespace;
 use crate::data::list::{End, ListOp};
 use crate::data::op::Op;
