@@ -104,6 +104,8 @@ def stream_id(text: str) -> tuple[int, int]:
 
 def comparable_fields(reply: Reply) -> Reply:
     pairs = zip(reply.value[::2], reply.value[1::2], strict=True)
+    # Redis 7.0 lacks this field.
+    pairs = [(name, value) for name, value in pairs if name.value != "inactive"]
     return Reply(reply.kind, tuple((name, None if name.value in UNCOMPARED_FIELDS else value) for name, value in pairs))
 
 

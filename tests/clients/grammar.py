@@ -248,7 +248,7 @@ WAITS = {
 # The replies of these commands describe the server, the connection or a value's encoding, so they differ by design.
 NOT_COMPARED = {
     *"ACL ASKING AUTH CLIENT CLUSTER COMMAND CONFIG HELLO INFO LOLWUT OBJECT QUIT READONLY READWRITE RESET".split(),
-    *"DUMP RESTORE ROLE SENTINEL SLOWLOG TIME WAIT".split(),
+    *"DUMP MEMORY RESTORE ROLE SENTINEL SLOWLOG TIME WAIT".split(),
 }
 
 

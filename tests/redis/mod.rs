@@ -14,6 +14,7 @@
 //!  tidewater    TW.*: consistency, receipts, siblings, operation IDs
 //!  copy         RENAME, COPY, MOVE, SMOVE and SETRANGE
 //!  dump         DUMP and RESTORE
+//!  inspection   MEMORY USAGE and XINFO STREAM FULL
 //!  databases    SELECT, flushes and key counts
 //!  pubsub       publish/subscribe
 //!  notifications  keyspace events
@@ -45,6 +46,7 @@ mod databases;
 mod dump;
 mod failover;
 mod harness;
+mod inspection;
 mod keys;
 mod lists;
 mod manual;

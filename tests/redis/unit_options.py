@@ -58,6 +58,7 @@ READS = {
     "XPENDING": "@grouped g",
     "PFCOUNT": "@hll",
     "TW.GET TW.FLAG": "@new",
+    "MEMORY": "USAGE @set",
     "OBJECT": "ENCODING @text",
 }
 WRITES = {

@@ -161,8 +161,11 @@ const THIRD_ROWS: &[(Base, &str, &str)] = &[
 ];
 
 /// The commands that the fourth edition adds.
-const FOURTH_ROWS: &[(Base, &str, &str)] =
-    &[(READ, "keyspace slow", "dump"), (WRITE, "keyspace slow dangerous", "restore")];
+const FOURTH_ROWS: &[(Base, &str, &str)] = &[
+    (READ, "keyspace slow", "dump"),
+    (WRITE, "keyspace slow dangerous", "restore"),
+    (READ, "slow", "memory|* memory|usage"),
+];
 
 /// The commands that no rule can remove: those that need no login, and the prefixes of other commands.
 pub(crate) const ALWAYS_ALLOWED: [&str; 6] = ["auth", "hello", "quit", "reset", "tw.id", "tw.with"];

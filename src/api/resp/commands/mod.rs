@@ -20,6 +20,7 @@ pub mod keys;
 mod lists;
 #[cfg(test)]
 mod manual;
+mod memory;
 mod observability;
 mod pops;
 mod prelude;
@@ -36,6 +37,7 @@ mod sorted_sets;
 mod steps;
 mod stream_groups;
 mod stream_reads;
+mod stream_report;
 mod streams;
 pub mod strings;
 mod table;

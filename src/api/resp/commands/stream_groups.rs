@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::prelude::*;
-use super::streams;
+use super::{stream_report, streams};
 use crate::api::resp::stream::read::probe_group;
 use crate::api::resp::stream::syntax::{self, entry_frames, id_frame};
 use crate::data::stream::{StreamId, StreamOp};
@@ -18,6 +18,8 @@ const XGROUP_HELP: &[&str] = &[
     "XGROUP DESTROY <key> <group>",
     "XGROUP CREATECONSUMER|DELCONSUMER <key> <group> <consumer>",
 ];
+const XINFO_HELP: &[&str] =
+    &["XINFO STREAM <key> [FULL [COUNT <count>]]", "XINFO GROUPS <key>", "XINFO CONSUMERS <key> <group>"];
 
 pub(super) const COMMANDS: &[Command] = &[
     Command { keys: (2, 2, 1), ..plain("xgroup", -2, WRITE, GROUP, "Manage groups and consumers", xgroup) },
@@ -96,7 +98,14 @@ fn present(kind: Kind, reply: GroupReply) -> Option<Frame> {
         }),
         (Kind::Info, GroupReply::Consumers { consumers, now_ms, .. }) => array(consumers, |it| {
             let (pending, idle) = (Frame::unsigned(it.pending), Frame::unsigned(now_ms.saturating_sub(it.seen_ms)));
-            Frame::map(vec![("name", Frame::Bulk(it.name)), ("pending", pending), ("idle", idle)])
+            let inactive =
+                it.active_ms.map_or(Frame::Integer(-1), |at_ms| Frame::unsigned(now_ms.saturating_sub(at_ms)));
+            Frame::map(vec![
+                ("name", Frame::Bulk(it.name)),
+                ("pending", pending),
+                ("idle", idle),
+                ("inactive", inactive),
+            ])
         }),
         (_, GroupReply::Consumers { mut consumers, ends: Some((low, high)), .. }) => {
             consumers.retain(|it| it.pending > 0);
@@ -171,15 +180,16 @@ fn xinfo(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let names = &call.arguments[2..];
     match (word(&call.arguments[1]).as_str(), names) {
         ("STREAM", [key]) => Ok(Plan::one(key, StreamOp::Info.into_op(), streams::info)),
-        ("STREAM", [_, option, ..]) if is(option, "FULL") => {
-            Err("ERR XINFO STREAM FULL is not supported: use XRANGE, XINFO GROUPS and XPENDING".into())
+        ("STREAM", [key, full]) if is(full, "FULL") => Ok(stream_report::plan(key, None)),
+        ("STREAM", [key, full, option, count]) if is(full, "FULL") && is(option, "COUNT") => {
+            Ok(stream_report::plan(key, Some(integer(count)?)))
         }
         ("STREAM", [key, ..]) => {
             streams::by_presence(key, Frame::error(error::NO_SUCH_KEY), Frame::Error(bad_option(call)))
         }
         ("GROUPS", [_]) => plan(names, Kind::Info, Ok(GroupAction::Groups)),
         ("CONSUMERS", [_, _]) => plan(names, Kind::Info, Ok(GroupAction::Consumers)),
-        ("HELP", []) => Ok(Plan::Now(Frame::lines(&["XINFO STREAM|GROUPS <key>", "XINFO CONSUMERS <key> <group>"]))),
+        ("HELP", []) => Ok(Plan::Now(Frame::lines(XINFO_HELP))),
         ("STREAM" | "GROUPS" | "CONSUMERS" | "HELP", _) => Err(wrong_subcommand_arity(call)),
         _ => Err(unknown_subcommand(call)),
     }

@@ -149,22 +149,31 @@ fn xsetid(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     plan(call, StreamOp::SetId { last_id, entries_added, max_deleted_id }, shape::ok_or_null)
 }
 
-/// Returns the reply to `XINFO STREAM`. Client libraries expect the two fields that describe Redis's own storage.
+/// Returns the fields with which both forms of `XINFO STREAM` begin. Client libraries expect the two fields that describe
+/// Redis's own storage.
+pub(super) fn summary(info: &Info) -> Vec<(&'static str, Frame)> {
+    vec![
+        ("length", Frame::unsigned(info.length)),
+        ("radix-tree-keys", Frame::Integer(0)),
+        ("radix-tree-nodes", Frame::Integer(0)),
+        ("last-generated-id", id_frame(info.head.last_id)),
+        ("max-deleted-entry-id", id_frame(info.head.max_deleted_id)),
+        ("entries-added", Frame::unsigned(info.head.entries_added)),
+        ("recorded-first-entry-id", id_frame(info.first.as_ref().map_or(StreamId::MIN, |first| first.id))),
+    ]
+}
+
+/// Returns the reply to `XINFO STREAM` without `FULL`.
 pub(super) fn info(reply: Reply) -> Frame {
-    let Some(Info { head, length, groups, first, last }) = of_stream_reply::<Option<Info>>(&reply).flatten() else {
+    let Some(info) = of_stream_reply::<Option<Info>>(&reply).flatten() else {
         return Frame::error(error::NO_SUCH_KEY);
     };
     let entry = |entry: Option<Entry>| entry_frames(entry.as_slice()).pop().unwrap_or(Frame::Null);
-    Frame::map(vec![
-        ("length", Frame::unsigned(length)),
-        ("radix-tree-keys", Frame::Integer(0)),
-        ("radix-tree-nodes", Frame::Integer(0)),
-        ("last-generated-id", id_frame(head.last_id)),
-        ("max-deleted-entry-id", id_frame(head.max_deleted_id)),
-        ("entries-added", Frame::unsigned(head.entries_added)),
-        ("recorded-first-entry-id", id_frame(first.as_ref().map_or(StreamId::MIN, |first| first.id))),
-        ("groups", Frame::unsigned(groups)),
-        ("first-entry", entry(first)),
-        ("last-entry", entry(last)),
-    ])
+    let mut fields = summary(&info);
+    fields.extend([
+        ("groups", Frame::unsigned(info.groups)),
+        ("first-entry", entry(info.first)),
+        ("last-entry", entry(info.last)),
+    ]);
+    Frame::map(fields)
 }

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 
 use super::{
-    acl, bits, client, cluster, copy, counters, databases, dump, feed, hashes, hyperloglog, info, keys, lists,
+    acl, bits, client, cluster, copy, counters, databases, dump, feed, hashes, hyperloglog, info, keys, lists, memory,
     observability, pops, pubsub, refused, scan, scripting, sentinel, server, setrange, sets, sorted_algebra,
     sorted_sets, stream_groups, stream_reads, streams, strings, tidewater, transactions,
 };
@@ -32,6 +32,7 @@ static ALL: LazyLock<Vec<&'static Command>> = LazyLock::new(|| {
         keys::COMMANDS,
         copy::COMMANDS,
         dump::COMMANDS,
+        memory::COMMANDS,
         setrange::COMMANDS,
         databases::COMMANDS,
         feed::COMMANDS,
