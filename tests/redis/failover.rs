@@ -1,6 +1,6 @@
 //! Cluster and Sentinel clients move away from a node that is cut off from its peers.
 
-use crate::redis::harness::{Cluster, assert_starts, until};
+use crate::redis::harness::{Cluster, assert_starts, block_on, until};
 
 /// Cuts n1 off while a redis-py cluster client is connected, and returns the error that n1 then gives a plain client.
 fn fail_over(resp_settings: &str) -> String {
@@ -75,4 +75,21 @@ fn until_all_name_n1(cluster: &Cluster) {
 #[test]
 fn all_sentinels_name_the_same_master() {
     until_all_name_n1(&Cluster::shared());
+}
+
+#[test]
+fn a_client_that_only_listens_learns_of_a_new_master_after_a_kill() {
+    let mut cluster = Cluster::start("");
+    until_all_name_n1(&cluster);
+    let mut listener = cluster.resp(2);
+    let n1 = format!("[127.0.0.1, {}]", cluster.port(1));
+    until("n2 names n1", || listener.line(ASK_MASTER) == n1);
+    listener.check(&[("SUBSCRIBE +switch-master", "[subscribe")]);
+    block_on(cluster.nodes.kill(1));
+    let ends = [2, 3].map(|node| format!(" 127.0.0.1 {}]", cluster.port(node)));
+    until("a live master is announced", || {
+        let message = listener.reply();
+        message.starts_with("[message, +switch-master, shop 127.0.0.1 ")
+            && ends.iter().any(|end| message.ends_with(end))
+    });
 }

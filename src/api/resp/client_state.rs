@@ -55,6 +55,8 @@ pub(super) struct ClientState {
     pub is_on_cluster_port: AtomicBool,
     /// True once the client has sent `ROLE`, with which Sentinel clients verify their master.
     pub has_checked_role: AtomicBool,
+    /// The host and port that the connection has last received as its master from this node as a Sentinel.
+    pub named_master: Mutex<Option<(String, u16)>>,
     /// The number of subscriptions, indexed by [`Topic`](crate::api::resp::pubsub::Topic).
     pub subscriptions: [AtomicUsize; 3],
     /// The bytes of input that have been received and not yet parsed.

@@ -10,9 +10,10 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 
 use super::client_state::{Client, Session};
-use super::cluster::failover::CutOffCache;
+use super::cluster::failover::{CutOffCache, sends_clients_away};
 use super::cluster::node_info::NodeInfo;
 use super::cluster::referral::Referrals;
+use super::cluster::services::Services;
 use super::flags::{ADMIN, BLOCKING, FAST, FLAG_NAMES, Flags, MOVABLE, READ, WRITE};
 use super::keys::keyspace::KeyCounter;
 use super::limits::memory::{self, ClientMemory};
@@ -23,6 +24,7 @@ use super::protocol::parser;
 use super::pubsub::Broker;
 use super::recovery::POPS_MAX;
 use super::scripts::Scripts;
+use crate::data::consistency::Consistency;
 use crate::data::decimal::Decimal;
 use crate::host::access::Access;
 use crate::host::handle::{Handle, WeakHandle};
@@ -181,6 +183,7 @@ pub struct Server {
     /// True once a client has used this node as a Sentinel.
     pub(super) has_sentinel_clients: AtomicBool,
     pub(super) referrals: Referrals,
+    pub(super) services: Services,
     pub(super) scripts: Scripts,
     pub(super) broker: Arc<Broker>,
     /// Each blocking command holds a permit per key.
@@ -224,6 +227,7 @@ impl Server {
             cut_off: CutOffCache::default(),
             has_sentinel_clients: AtomicBool::new(false),
             referrals: Referrals::default(),
+            services: Services::default(),
             scripts: Scripts::new(settings.units, memory),
             broker: Arc::default(),
             awaited_keys: Arc::new(Semaphore::new(AWAITED_KEYS_MAX as usize)),
@@ -260,6 +264,11 @@ impl Server {
     /// misconfigured, or can serve at most half of the keys while the members that it cannot reach could serve them.
     pub(super) fn is_cut_off(&self, node: &dyn NodeInfo) -> bool {
         self.cut_off.get(node, &self.options.consistency)
+    }
+
+    /// Like [`sends_clients_away`], but cheap enough for periodic checks while the node is not cut off.
+    pub(super) fn sends_away(&self, node: &dyn NodeInfo, consistency: &Consistency) -> bool {
+        (*consistency != self.options.consistency || self.is_cut_off(node)) && sends_clients_away(node, consistency)
     }
 
     /// Registers a connection, or returns `None` if the connection limit is reached.

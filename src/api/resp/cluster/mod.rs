@@ -3,7 +3,7 @@
 //! `node_info` gives command handlers a `placement`, from which they build the slot map. `failover` moves clients away from
 //! a node that is cut off from its peers, and `redirect` from a node that is not in the layout or no longer a slot's master.
 //! `referral` moves only the refused clients of a cut-off node that has fallback levels. `ranking` chooses the master of a
-//! Sentinel client.
+//! Sentinel client, and `services` remembers the names under which a change of master is announced.
 
 pub(super) mod failover;
 pub(super) mod node_info;
@@ -11,3 +11,4 @@ pub(super) mod placement;
 pub(super) mod ranking;
 pub(super) mod redirect;
 pub(super) mod referral;
+pub(super) mod services;

@@ -1,7 +1,6 @@
 //! `SENTINEL` and `ROLE`: presents every node as a Sentinel and as a master, so that a Sentinel client finds a live node.
 //!
-//! A node that is cut off cannot tell which of its peers are alive. It names no master, which makes the client ask its next
-//! Sentinel.
+//! `cluster::ranking` chooses the master, and `connection::steering` announces a change.
 
 use std::sync::atomic::Ordering;
 
@@ -9,17 +8,16 @@ use bytes::Bytes;
 
 use super::cluster::node_id;
 use super::prelude::*;
-use crate::api::resp::cluster::failover::{is_cut_off, sends_clients_away};
+use crate::api::resp::cluster::failover::is_cut_off;
 use crate::api::resp::cluster::placement::Placement;
-use crate::api::resp::cluster::ranking::{Instance, rank};
+use crate::api::resp::cluster::ranking::{Instance, master_of, rank};
+use crate::api::resp::cluster::services::DEFAULT_SERVICE;
+use crate::host::locks::lock_anyway as lock;
 
 pub const COMMANDS: &[Command] = &[
     plain("role", 1, NOSCRIPT | LOADING | STALE | FAST, "cluster", "Report the role `master`", role),
     plain("sentinel", -2, NOSCRIPT | LOADING | STALE, "cluster", "Name a live node", sentinel),
 ];
-
-/// The service that `SENTINEL MASTERS` lists. The other subcommands accept any name.
-const SERVICE: &[u8] = b"mymaster";
 
 fn role(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     call.session.client.state.has_checked_role.store(true, Ordering::Relaxed);
@@ -28,12 +26,13 @@ fn role(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 
 fn sentinel(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let frame = match (word(&call.arguments[1]).as_str(), &call.arguments[2..]) {
-        ("GET-MASTER-ADDR-BY-NAME", [_]) => Service::seek_master(call).master_address(),
+        ("GET-MASTER-ADDR-BY-NAME", [name]) => Service::seek_master(call, name).master_address(),
         ("MASTERS", []) => {
-            Frame::Array(Vec::from_iter(Service::seek_master(call).master_entry(Bytes::from_static(SERVICE))))
+            let service = Service::seek_master(call, DEFAULT_SERVICE);
+            Frame::Array(Vec::from_iter(service.master_entry(Bytes::from_static(DEFAULT_SERVICE))))
         }
         ("MASTER", [name]) => {
-            Service::seek_master(call).master_entry(name.clone()).ok_or("ERR No such master with that name")?
+            Service::seek_master(call, name).master_entry(name.clone()).ok_or("ERR No such master with that name")?
         }
         ("SENTINELS", [_]) => Service::discover(call).sentinel_entries(),
         ("REPLICAS" | "SLAVES", [_]) => Service::discover(call).replica_entries(),
@@ -69,26 +68,33 @@ impl Service {
     fn discover(call: &Call<'_>) -> Self {
         call.server.has_sentinel_clients.store(true, Ordering::Relaxed);
         let placement = Placement::of(call.facts);
-        let sends_away = sends_clients_away(&placement, &call.session.consistency);
+        let sends_away = call.server.sends_away(&placement, &call.session.consistency);
         Self(rank(&placement, call.server.node().as_ref(), &call.session.client, sends_away))
     }
 
-    /// Like [`Self::discover`], but names no master to a client that this cut-off node has just disconnected.
-    fn seek_master(call: &Call<'_>) -> Self {
-        let mut service = Self::discover(call);
-        if call.server.referrals.take_disconnect(&call.session.client, call.facts.wall_ms())
-            && is_cut_off(&Placement::of(call.facts), &call.session.consistency)
+    /// Like [`Self::discover`], and records the question and its answer for later announcements. A cut-off node that would
+    /// keep the client names no master if it has just disconnected that client.
+    fn seek_master(call: &Call<'_>, name: &[u8]) -> Self {
+        let (mut service, client) = (Self::discover(call), &call.session.client);
+        let (placement, consistency) = (Placement::of(call.facts), &call.session.consistency);
+        if call.server.referrals.take_disconnect(client, call.facts.wall_ms())
+            && is_cut_off(&placement, consistency)
+            && !call.server.sends_away(&placement, consistency)
         {
             for instance in &mut service.0 {
                 instance.can_serve = false;
             }
         }
+        call.server.services.record(client, name);
+        if let Some(master) = master_of(&service.0) {
+            *lock(&client.state.named_master) = Some(master);
+        }
         service
     }
 
     fn master_address(&self) -> Frame {
-        let Some(master) = self.0.first().filter(|master| master.can_serve) else { return Frame::NullArray };
-        Frame::Array(vec![Frame::text(master.host.clone()), Frame::text(master.port.to_string())])
+        let Some((host, port)) = master_of(&self.0) else { return Frame::NullArray };
+        Frame::Array(vec![Frame::text(host), Frame::text(port.to_string())])
     }
 
     fn master_entry(&self, name: Bytes) -> Option<Frame> {

@@ -22,6 +22,7 @@ mod pipeline;
 mod pushes;
 mod replies;
 mod state;
+mod steering;
 mod stream;
 mod waits;
 
@@ -136,6 +137,9 @@ where
             if !stopped && has_changed && stopping.as_mut().poll(context).is_ready() {
                 stopped = true;
                 connection.session.closing = true;
+                return Poll::Ready(true);
+            }
+            if connection.poll_steering(context).is_ready() {
                 return Poll::Ready(true);
             }
             if let Poll::Ready(alive) = connection.poll_pushes(context) {

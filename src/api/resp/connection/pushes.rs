@@ -28,6 +28,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         names: &[Bytes],
         terms: RequestOptions,
     ) -> Result<(), ErrorReply> {
+        let was_subscribed = self.is_subscribed();
         let subscriber = self
             .subscriber
             .get_or_insert_with(|| Subscriber::new(self.server.broker.clone(), self.session.client.clone()));
@@ -39,6 +40,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
                 subscriber.subscribe(topic, names, self.server.memory.subscription_bytes_max())?;
                 self.announcing = self.announce(topic, names, terms);
+                if !was_subscribed {
+                    // The first check records the master against which later ones compare.
+                    self.announce_switch();
+                }
                 Ok(())
             }
             Change::Unsubscribe(topic) => {

@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 
 use super::pacing::Pacing;
 use super::pipeline::{Pipeline, Role};
+use super::steering::Steering;
 use crate::api::backend::Backend;
 use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::access;
@@ -178,6 +179,7 @@ pub(super) struct Connection<S> {
     /// Set while an oversized pipeline is being rejected: the number of error replies still to be encoded.
     pub overflow: Option<u64>,
     pub cluster_client: ClusterClient,
+    pub steering: Steering,
     pub observer: Observer,
     /// `None` until the connection first changes its subscriptions.
     pub subscriber: Option<Subscriber>,
@@ -238,6 +240,7 @@ impl<S> Connection<S> {
             bundles_from: 0,
             overflow: None,
             cluster_client,
+            steering: Steering::default(),
             observer,
             subscriber: None,
             recent_writes: RecentWrites::default(),

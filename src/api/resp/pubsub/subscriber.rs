@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::time::{Interval, MissedTickBehavior};
 
 use super::inbox::{Inbox, Push};
-use super::{Broker, Table, Topic};
+use super::{Broker, Table, Topic, is_match};
 use crate::api::resp::client_state::Client;
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::ErrorReply;
@@ -77,6 +77,30 @@ impl Subscriber {
             is_due = true;
         }
         is_due && self.client.caller().is_some_and(|caller| !caller.allows(Action::Connect))
+    }
+
+    /// Returns true if the connection has subscribed to `channel` by name.
+    pub fn has_channel(&self, channel: &[u8]) -> bool {
+        self.names[Topic::Channel as usize].contains(channel)
+    }
+
+    /// Returns true if one of the connection's patterns matches `channel`.
+    pub fn has_pattern_for(&self, channel: &[u8]) -> bool {
+        self.names[Topic::Pattern as usize].iter().any(|pattern| is_match(pattern, channel))
+    }
+
+    /// Queues a message that only this connection receives, once for each of its subscriptions that matches.
+    pub fn deliver(&self, channel: &Bytes, payload: &Bytes) {
+        let send = |mut words: Vec<Frame>| {
+            words.extend([Frame::Bulk(channel.clone()), Frame::Bulk(payload.clone())]);
+            self.inbox.push(Push::new(words, Some(channel.clone())));
+        };
+        if self.has_channel(channel) {
+            send(vec![Frame::text("message")]);
+        }
+        for pattern in self.names[Topic::Pattern as usize].iter().filter(|pattern| is_match(pattern, channel)) {
+            send(vec![Frame::text("pmessage"), Frame::Bulk(pattern.clone())]);
+        }
     }
 
     /// Removes and returns the oldest waiting message.

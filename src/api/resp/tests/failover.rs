@@ -215,9 +215,10 @@ fn address_reply(port: u16) -> String {
 /// A [`TestClient`] ranks the members in the order n2, n1, n3.
 #[tokio::test]
 async fn a_sentinel_names_the_first_member_that_can_serve() {
-    let at = address_reply;
-    for (up, master) in [("+++", at(7002)), ("+-+", at(7001)), ("-++", at(7002)), ("+--", "*-1\r\n".to_owned())] {
-        TestClient::with(&node_seeing(up)).expect("SENTINEL get-master-addr-by-name any\r\n", master).await;
+    for (up, port) in [("+++", 7002), ("+-+", 7001), ("-++", 7002), ("+--", 7002)] {
+        TestClient::with(&node_seeing(up))
+            .expect("SENTINEL get-master-addr-by-name any\r\n", address_reply(port))
+            .await;
     }
 }
 
@@ -226,7 +227,7 @@ async fn a_sentinel_describes_the_members_and_refuses_other_subcommands() {
     for (up, command, present, absent) in [
         ("+++", "ROLE", "*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n", "ERR"),
         ("+++", "SENTINEL masters", "mymaster", "s_down"),
-        ("+--", "SENTINEL masters", "master,s_down", "\n7003\r"),
+        ("+--", "SENTINEL masters", "\n7002\r", "s_down"),
         ("+++", "SENTINEL master shop", "shop", "mymaster"),
         ("++-", "SENTINEL sentinels shop", "sentinel,s_down", "\n7001\r"),
         ("+++", "SENTINEL replicas shop", "127.0.0.1:7003", "127.0.0.1:7002"),
@@ -246,9 +247,46 @@ async fn a_sentinel_describes_the_members_and_refuses_other_subcommands() {
 async fn a_cut_off_sentinel_disconnects_plain_clients_unless_they_are_new() {
     let node = node_seeing("+--");
     let mut discovery = TestClient::with(&node);
-    discovery.expect("SENTINEL get-master-addr-by-name any\r\n", "*-1\r\n").await;
+    discovery.expect("SENTINEL get-master-addr-by-name any\r\n", address_reply(7002)).await;
     let mut client = TestClient::on(&discovery.server, &node);
     client.expect(set_with_rank(2), no_replicas()).await;
     node.state().wall_ms = 1_000;
     assert_eq!(client.ask(set_with_rank(2)).await, "");
+}
+
+const SUBSCRIBED: &str = "*3\r\n$9\r\nsubscribe\r\n$14\r\n+switch-master\r\n:1\r\n";
+
+/// Returns the messages that announce a change of master for `shop` and for the default service. Each starts with `words`.
+fn switch(words: &[&str], from: u16, to: u16) -> Vec<u8> {
+    let message = |service: &str| {
+        let payload = format!("{service} 127.0.0.1 {from} 127.0.0.1 {to}");
+        let mut all: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
+        all.extend(["+switch-master".as_bytes(), payload.as_bytes()]);
+        encode(&all)
+    };
+    [message("shop"), message("mymaster")].concat()
+}
+
+#[tokio::test]
+async fn a_sentinel_announces_each_change_of_its_answer() {
+    let node = node_seeing("+++");
+    let mut listener = TestClient::with(&node);
+    listener.expect("SENTINEL get-master-addr-by-name shop\r\n", address_reply(7002)).await;
+    // A change between the question and the subscription counts too.
+    node.state().up = flags("+-+");
+    listener.expect("SUBSCRIBE +switch-master\r\n", SUBSCRIBED).await;
+    listener.expect("", switch(&["message"], 7002, 7001)).await;
+    node.state().up = flags("+--");
+    listener.expect("", switch(&["message"], 7001, 7002)).await;
+}
+
+#[tokio::test]
+async fn a_pattern_on_another_connection_receives_the_announcement() {
+    let node = node_seeing("+++");
+    let mut discovery = TestClient::with(&node);
+    discovery.expect("SENTINEL get-master-addr-by-name shop\r\n", address_reply(7002)).await;
+    let mut listener = TestClient::on(&discovery.server, &node);
+    listener.expect("PSUBSCRIBE *\r\n", "*3\r\n$10\r\npsubscribe\r\n$1\r\n*\r\n:1\r\n").await;
+    node.state().up = flags("+-+");
+    listener.expect("", switch(&["pmessage", "*"], 7002, 7001)).await;
 }
