@@ -1,6 +1,6 @@
 //! Cluster and Sentinel clients move away from a node that is cut off from its peers.
 
-use crate::redis::harness::{Cluster, assert_starts, block_on, until};
+use crate::redis::harness::{Cluster, Resp, assert_starts, block_on, until};
 
 /// Cuts n1 off while a redis-py cluster client is connected, and returns the error that n1 then gives a plain client.
 fn fail_over(resp_settings: &str) -> String {
@@ -92,4 +92,38 @@ fn a_client_that_only_listens_learns_of_a_new_master_after_a_kill() {
         message.starts_with("[message, +switch-master, shop 127.0.0.1 ")
             && ends.iter().any(|end| message.ends_with(end))
     });
+}
+
+/// Sends a command to n1, and waits until it blocks.
+fn block(cluster: &Cluster, mut resp: Resp, command: &str) -> Resp {
+    let (mut observer, list) = (cluster.resp(1), format!("CLIENT LIST ID {}", &resp.line("CLIENT ID")[1..]));
+    resp.send(format!("{command}\r\n").as_bytes());
+    until("the client blocks", || observer.line(&list).contains("flags=b"));
+    resp
+}
+
+#[test]
+fn a_cut_off_node_ends_the_waits_that_it_cannot_serve() {
+    let cluster = Cluster::start_with_faults("");
+    cluster.patient(1).check(&[("XGROUP CREATE orders billing $ MKSTREAM", "+OK")]);
+    let mut popper = block(&cluster, cluster.resp(1), "BRPOP jobs 0");
+    let mut reader = block(&cluster, cluster.resp(1), "XREADGROUP GROUP billing ada BLOCK 0 STREAMS orders >");
+    let mut with_settings = block(&cluster, cluster.patient(1), "BRPOP jobs 0");
+    let mut with_fallback = block(&cluster, cluster.resp(1), "TW.WITH FALLBACK one -- BRPOP local 0");
+    let mut subscriber = cluster.resp(1);
+    subscriber.check(&[("SUBSCRIBE news", "[subscribe")]);
+    cluster.operate("faults cut n1 n2,n3 --for 120s");
+
+    assert_eq!([popper.reply(), subscriber.reply()], ["(end)", "(end)"]);
+    assert_starts(&with_settings.reply(), "-NOREPLICAS ");
+    // A group's read that was in flight at the cut has an unknown outcome, and the worker then reads again.
+    until("the reader is disconnected", || {
+        let reply = reader.reply();
+        reader.send(b"XREADGROUP GROUP billing ada BLOCK 0 STREAMS orders >\r\n");
+        reply == "(end)"
+    });
+    let named = cluster.resp(1).line(ASK_MASTER);
+    assert!([2, 3].iter().any(|node| named == format!("[127.0.0.1, {}]", cluster.port(*node))), "{named}");
+    assert_eq!(cluster.patient(1).line("TW.WITH FALLBACK one -- RPUSH local job"), ":1");
+    assert_eq!(with_fallback.reply(), "[local, job]");
 }

@@ -273,7 +273,8 @@ fn a_unit_is_whole_or_absent_if_its_user_loses_a_right() {
 #[test]
 fn a_failed_unit_leaves_no_write_and_no_message() {
     let cluster = Cluster::start_with_faults("script_memory = \"2MiB\"");
-    let (resp, mut listener) = (&mut serial(&cluster, 1), cluster.resp(1));
+    // A cut-off node keeps only the subscribers whose consistency level it can meet.
+    let (resp, mut listener) = (&mut serial(&cluster, 1), cluster.resp(1).after("TW.CONSISTENCY READ one WRITE one"));
     listener.check(&[("PSUBSCRIBE news*", "[psubscribe")]);
     let script = "redis.call('SET', KEYS[1], ARGV[1]) local receivers = redis.call('PUBLISH', 'news', ARGV[1]) \
                   redis.call('SET', KEYS[2], #string.rep('x', ARGV[1])) return receivers";

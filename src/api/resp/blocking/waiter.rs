@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
+use super::AwaitedKeys;
 use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::client_state::Session;
 use crate::api::resp::context::{AWAITED_KEYS_MAX, Server};
@@ -162,6 +163,11 @@ impl Waiter {
     /// Returns true if the command may make serial requests.
     pub fn is_serial(&self) -> bool {
         self.sender.guarantees.serial == Some(true) || self.keys.iter().any(|key| self.node.is_serial(key))
+    }
+
+    pub fn awaited_keys(&self) -> AwaitedKeys {
+        let (consistency, own) = (self.resolved.terms.consistency, self.sender.guarantees.own);
+        AwaitedKeys { node: self.node.clone(), keys: self.keys.clone(), consistency, own }
     }
 
     pub(super) fn has_client_left(&mut self) -> bool {

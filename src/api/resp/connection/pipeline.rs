@@ -157,6 +157,11 @@ impl Pipeline {
         self.stop.is_some() && self.running_writes > 0
     }
 
+    /// Returns true if a resend of the pipeline may repeat a write that has finished.
+    pub fn has_written(&self) -> bool {
+        self.has_written
+    }
+
     /// Returns true if a resend after the error of this command would repeat a later write.
     pub fn forbids_resend(&self, ticket: u64) -> bool {
         self.is_leading(ticket) && self.has_written

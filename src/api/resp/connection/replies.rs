@@ -182,18 +182,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Returns true if the connection should be closed in place of the "unavailable" error that was just dequeued.
     ///
-    /// No other command may be queued, because the client would not learn whether it was applied. The session must have
-    /// the default consistency and timeout, because an automatic reconnect would silently lose any other setting.
+    /// No other command may be queued, because the client would not learn whether it was applied.
     fn should_fail_over<B: Backend>(&mut self, backend: &B) -> bool {
-        let defaults = &self.server.options;
         // A Sentinel client seeks a master only when it connects, and nothing marks its connections to that master.
         let may_rediscover =
             self.server.has_sentinel_clients.load(Ordering::Relaxed) && self.cluster_client.is_quiet(backend.wall_ms());
         !self.server.settings.retry_prefixes
             && self.queue.is_empty()
             && self.overflow.is_none()
-            && (self.session.consistency, self.session.timeout_ms) == (defaults.consistency, defaults.timeout_ms)
-            && !self.session.client.state.guarantees.would_be_lost()
+            && self.has_default_session()
             && self.server.is_cut_off(backend)
             && (may_rediscover || self.cluster_client.record_rejection(backend, &self.session.client))
     }

@@ -13,6 +13,7 @@ use super::steering::Steering;
 use crate::api::backend::Backend;
 use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::access;
+use crate::api::resp::blocking::AwaitedKeys;
 use crate::api::resp::client_state::{Client, Deferred, Session};
 use crate::api::resp::cluster::failover::ClusterClient;
 use crate::api::resp::context::Server;
@@ -117,6 +118,7 @@ pub(super) struct Wait {
     /// `None` once the connection has cancelled the command.
     pub confirm: Option<oneshot::Sender<()>>,
     pub is_serial: bool,
+    pub keys: Box<AwaitedKeys>,
 }
 
 pub(super) struct Connection<S> {
@@ -266,6 +268,13 @@ impl<S> Connection<S> {
     /// Returns the ticket that the next queued command gets.
     pub(super) fn next_ticket(&self) -> u64 {
         self.queue.first_ticket() + self.queue.len() as u64
+    }
+
+    /// Returns true if the session has no consistency, timeout or guarantee that an automatic reconnect would silently lose.
+    pub(super) fn has_default_session(&self) -> bool {
+        let defaults = &self.server.options;
+        (self.session.consistency, self.session.timeout_ms) == (defaults.consistency, defaults.timeout_ms)
+            && !self.session.client.state.guarantees.would_be_lost()
     }
 
     pub(super) fn is_over(&self) -> bool {

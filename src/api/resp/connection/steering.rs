@@ -1,7 +1,7 @@
-//! Steers a client that only listens, and so gets no error that would make it look for another node.
+//! Steers a client that only waits or listens, and so gets no error that would make it look for another node.
 //!
 //! The connection checks the node's view of the cluster periodically. It sends `+switch-master` to a Sentinel client whose
-//! master has changed.
+//! master has changed, and ends the waits and subscriptions that a cut-off node cannot serve.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,8 +11,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::state::Connection;
+use crate::api::resp::cluster::node_info::NodeInfo;
 use crate::api::resp::cluster::ranking::{master_of, rank};
 use crate::api::resp::cluster::services::{DEFAULT_SERVICE, HostServices};
+use crate::api::resp::protocol::outcome::{Code, ErrorReply};
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime::{self, Sleep};
 
@@ -20,10 +22,12 @@ const SWITCH_CHANNEL: &[u8] = b"+switch-master";
 /// The time between two checks for a Sentinel client, and for any other client.
 const SENTINEL_INTERVAL: Duration = Duration::from_millis(250);
 const INTERVAL: Duration = Duration::from_secs(1);
+const CUT_OFF: &str = "NOREPLICAS this node is cut off from its peers; the command has taken nothing";
 
 /// The state of a connection's periodic check.
 #[derive(Default)]
 pub(super) struct Steering {
+    /// Outlives a blocking command, so that a series of short waits is checked too.
     timer: Option<Pin<Box<Sleep>>>,
     /// Set if the client's host has asked this node for a master.
     services: Option<Arc<HostServices>>,
@@ -35,7 +39,8 @@ impl<S> Connection<S> {
     /// Runs the periodic check if it is due, and then returns `Ready`.
     #[inline]
     pub(super) fn poll_steering(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if !self.is_subscribed() || self.session.closing {
+        let is_waiting = self.wait.is_some() || self.is_subscribed();
+        if !is_waiting || self.session.closing {
             return Poll::Pending;
         }
         let interval = if self.steering.candidate.is_some() { SENTINEL_INTERVAL } else { INTERVAL };
@@ -43,11 +48,42 @@ impl<S> Connection<S> {
         ready!(timer.as_mut().poll(context));
         self.steering.timer = None;
         self.announce_switch();
+        self.leave_if_stranded();
         Poll::Ready(())
     }
 
     pub(super) fn is_subscribed(&self) -> bool {
         self.subscriber.as_ref().is_some_and(|subscriber| subscriber.count() > 0)
+    }
+
+    /// Returns true if the node is cut off and cannot serve the connection's blocking command or subscriptions. A Sentinel
+    /// client's subscription stays, because it carries the announcements.
+    fn is_stranded(&self) -> bool {
+        match &self.wait {
+            Some(wait) => {
+                self.server.is_cut_off(&self.backend) && (wait.is_serial || wait.keys.is_stranded(&self.backend))
+            }
+            None => {
+                self.subscriber.as_ref().is_some_and(|subscriber| !subscriber.has_channel(SWITCH_CHANNEL))
+                    && self.server.sends_away(&self.backend, &self.session.consistency)
+            }
+        }
+    }
+
+    /// Closes a stranded connection, because clients seek another node only then, and an error stops many workers. A
+    /// blocking command gets an error if a reconnect would lose the session's settings or repeat a write.
+    fn leave_if_stranded(&mut self) {
+        if !self.is_stranded() {
+            return;
+        }
+        let client = &self.session.client;
+        if self.wait.is_some() && (self.pipeline.has_written() || !self.has_default_session()) {
+            client.state.blocked.end(Err(ErrorReply::new(Code::NoReplicas, CUT_OFF)));
+        } else {
+            tracing::debug!(peer = client.peer, "closing a waiting client's connection: node is cut off");
+            self.server.referrals.record(client, None, true, self.backend.wall_ms());
+            self.session.closing = true;
+        }
     }
 
     /// Sends `+switch-master` if the client listens for it, and two checks in a row have found the same new master. One

@@ -38,7 +38,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         let (waiter, confirm) =
             Waiter::new(resolved, &awaited, &self.session, self.server.clone(), self.backend.clone(), node.clone())?;
-        let wait = Wait { confirm: Some(confirm), is_serial: waiter.is_serial() };
+        let wait =
+            Wait { confirm: Some(confirm), is_serial: waiter.is_serial(), keys: Box::new(waiter.awaited_keys()) };
         let job: Job = Box::new(move |ticket, budget| {
             let (reply, done) = oneshot::channel();
             runtime::spawn(in_current_scope(waiter.run(awaited, ticket, budget, reply)));
@@ -78,7 +79,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Records that the command with this ticket has finished, in case it was blocking.
     #[inline]
     pub(super) fn finish_wait(&mut self, ticket: u64, style: &mut ReplyStyle) {
-        let Some(Wait { confirm, is_serial }) = self.wait.take() else { return };
+        let Some(Wait { confirm, is_serial, .. }) = self.wait.take() else { return };
         self.observer.restart(self.session.client.state.blocked.resumed_us.load(Ordering::Relaxed));
         style.silent |= confirm.is_none();
         style.is_serial = is_serial;

@@ -290,3 +290,18 @@ async fn a_pattern_on_another_connection_receives_the_announcement() {
     node.state().up = flags("+-+");
     listener.expect("", switch(&["pmessage", "*"], 7002, 7001)).await;
 }
+
+#[tokio::test]
+async fn a_cut_off_node_disconnects_only_the_subscribers_that_it_sends_away() {
+    let subscribed = "*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n";
+    let node = node_seeing("+--");
+    let [mut listener, mut at_one, mut subscriber] = [(); 3].map(|()| TestClient::with(&node));
+    listener.expect("SUBSCRIBE +switch-master\r\n", SUBSCRIBED).await;
+    at_one.expect("TW.CONSISTENCY READ one WRITE one\r\n", "+OK\r\n").await;
+    at_one.expect("SUBSCRIBE news\r\n", subscribed).await;
+    subscriber.expect("SUBSCRIBE news\r\n", subscribed).await;
+    assert_eq!(subscriber.read_line().await, "");
+    for mut kept in [listener, at_one] {
+        kept.expect("PING\r\n", "*2\r\n$4\r\npong\r\n$0\r\n\r\n").await;
+    }
+}
