@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use tidewater::devcluster::process::Signal;
+
 use crate::redis::harness::{Cluster, Resp, assert_starts, op_id, until};
 
 /// Commands with the replies of Redis 7.0. `@` stands for a key.
@@ -207,4 +209,19 @@ fn trims_and_groups_continue_beyond_one_request() {
         ("XTRIM xl:s MAXLEN 2", ":4998"),
         ("XRANGE xl:s - + COUNT 1", "[[4999-0, "),
     ]);
+}
+
+#[test]
+fn an_orderly_stop_answers_a_read_that_has_begun() {
+    let cluster = Cluster::start_with_faults("");
+    let mut majority = cluster.patient(2).after("XGROUP CREATE orders g $ MKSTREAM");
+    assert_eq!(majority.line("TW.WITH WRITE all -- XADD orders 1-0 item tea"), "1-0");
+    // The delay keeps the read in flight until the signal arrives. The reply must be the same if the read is faster.
+    cluster.operate("faults delay n2,n3 n1 300ms --one-way --for 120s");
+    let (mut worker, mut observer) = (cluster.patient(1), cluster.resp(1));
+    let list = format!("CLIENT LIST ID {}", &worker.line("CLIENT ID")[1..]);
+    worker.send(b"XREADGROUP GROUP g c BLOCK 0 STREAMS orders >\r\n");
+    until("the read has begun", || observer.line(&list).contains("cmd=xreadgroup"));
+    cluster.nodes.local.signal(1, Signal::Terminate).expect("the node runs");
+    assert_eq!([worker.reply(), worker.reply()], ["[[orders, [[1-0, [item, tea]]]]]", "(end)"]);
 }

@@ -119,7 +119,7 @@ impl Waiter {
                 keep_weaker(&mut weakest, receipt);
                 results.push((*at, result.map_err(|error| findings.explain(error.into()))));
             }
-            if budget.is_spent() || has_failed && self.time_left().is_zero() {
+            if budget.is_spent() || has_failed && self.is_overdue() {
                 break;
             }
         }

@@ -175,9 +175,14 @@ impl Waiter {
     }
 
     /// Returns the time until the client must get its reply, even if owners do not answer.
-    pub(super) fn time_left(&self) -> Duration {
+    fn time_left(&self) -> Duration {
         let elapsed = Duration::from_micros(clock::mono_us() - self.began_us);
         self.timeout.map_or(Duration::MAX, |timeout| (timeout + GRACE).saturating_sub(elapsed))
+    }
+
+    /// Returns true if the command must not try further keys after a failure, because its time is up or its wait was ended.
+    pub(super) fn is_overdue(&self) -> bool {
+        self.time_left().is_zero() || !self.unblocked.is_empty()
     }
 
     /// Returns true if the command may rely on another waiter's read of a key, and that waiter on its own.
@@ -257,7 +262,7 @@ impl Waiter {
             if place.unchecked.contains(&hash) {
                 match self.try_key(take, key, place, ticket, budget).await {
                     Attempt::Empty => _ = place.unchecked.remove(&hash),
-                    Attempt::Failed if self.time_left().is_zero() => return Attempt::Failed,
+                    Attempt::Failed if self.is_overdue() => return Attempt::Failed,
                     Attempt::Failed => result = Attempt::Failed,
                     finished @ Attempt::Finished(_) => return finished,
                 }

@@ -95,7 +95,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Records a finished command and appends the commands that it unblocks to `started`.
     pub(super) fn finish(&mut self, finished: Finished, phases: Phases, started: &mut Vec<(u64, Work)>) {
         let Finished { ticket, mut outcome, mut style } = finished;
-        self.finish_wait(ticket, &mut style);
+        self.finish_wait(ticket, &outcome.answer, &mut style);
         self.observer.finish(ticket, &outcome, phases);
         self.pacing.record_response();
         let mut bytes = outcome::weight(&outcome.answer);

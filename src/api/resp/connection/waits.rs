@@ -13,7 +13,7 @@ use crate::api::resp::dispatch::Resolved;
 use crate::api::resp::flags::ISOLATED;
 use crate::api::resp::limits::memory::Threshold;
 use crate::api::resp::protocol::frame::Frame;
-use crate::api::resp::protocol::outcome::{ErrorReply, Outcome};
+use crate::api::resp::protocol::outcome::{Answer, ErrorReply, Outcome};
 use crate::api::resp::task::Awaited;
 use crate::api::resp::unit::transaction::single;
 use crate::host::member::Member;
@@ -53,13 +53,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Ok((job, wait))
     }
 
-    /// Reads ahead while a command blocks. If the client has left or the node stops, this cancels the command and closes
-    /// the connection without a reply, as Redis does. It must run before the command's result is collected.
+    /// Reads ahead while a command blocks, and cancels the command if the client has left. It must run before the command's
+    /// result is collected.
+    ///
+    /// A closing connection ends only the command's sleep. An attempt that has begun may have taken elements or entries, so
+    /// the client still gets its result.
     pub(super) fn poll_wait(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.wait.as_ref().is_none_or(|wait| wait.confirm.is_none()) {
             return Poll::Pending;
         }
-        while !self.ended && !self.session.closing {
+        if self.session.closing {
+            self.session.client.state.blocked.end(Ok(Frame::NullArray));
+        }
+        while !self.ended {
             let bytes = self.buffer.len();
             if bytes >= BACKLOG_BYTES_MAX || !self.backpressure.account.allows(bytes, Threshold::Throttle) {
                 self.session.client.state.blocked.end(Err(ErrorReply::overloaded(BACKLOG)));
@@ -76,12 +82,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Poll::Ready(())
     }
 
-    /// Records that the command with this ticket has finished, in case it was blocking.
+    /// Records that the command with this ticket has finished, in case it was blocking. As in Redis, a closing
+    /// connection sends no reply to a command that has taken nothing.
     #[inline]
-    pub(super) fn finish_wait(&mut self, ticket: u64, style: &mut ReplyStyle) {
+    pub(super) fn finish_wait(&mut self, ticket: u64, answer: &Answer, style: &mut ReplyStyle) {
         let Some(Wait { confirm, is_serial, .. }) = self.wait.take() else { return };
         self.observer.restart(self.session.client.state.blocked.resumed_us.load(Ordering::Relaxed));
-        style.silent |= confirm.is_none();
+        style.silent |= confirm.is_none() || self.session.closing && matches!(answer, Ok(Frame::NullArray));
         style.is_serial = is_serial;
         self.undelivered.extend(confirm.map(|confirm| (ticket, confirm)));
     }
