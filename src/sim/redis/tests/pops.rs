@@ -27,7 +27,9 @@ impl Queues {
     }
 
     fn send(&self, cluster: &mut Cluster, lines: &str) -> String {
-        cluster.exchange(&mut [cluster.connect()], &[self.encode(lines)]).0.remove(0)
+        let mut connection = cluster.submit(0, &self.encode(lines));
+        cluster.rest(50_000);
+        read(&mut connection)
     }
 
     /// Returns a script that empties all queues with two pops each, and then writes another key.
