@@ -58,12 +58,16 @@ pub(crate) fn decode(payload: &[u8]) -> Result<Value, PayloadError> {
 
 fn parse(records: &[u8]) -> Option<Value> {
     let lines = std::str::from_utf8(records).ok()?.lines();
-    Value::from_records(lines.map(|line| Record::parse(line).ok()).collect::<Option<Vec<Record>>>()?)
+    Value::from_records(lines.map(|line| Record::parse(line).ok()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data::sorted::MEMBER_BYTES_MAX;
+    use crate::data::stream::Head;
+    use crate::data::stream_group::NAME_BYTES_MAX;
+    use crate::node::stream_copy::{GroupPart, Piece};
 
     const PINNED: &str = r#"TWDUMP:1:d8a2755118c52883:{"key":"","set":["a"]}"#;
 
@@ -90,6 +94,18 @@ mod tests {
         }
         assert_eq!(decode(b"\x00\x01a\x0a\x00"), Err(PayloadError::Foreign));
         assert_eq!(decode(b"TWDUMP:2:"), Err(PayloadError::Version));
+    }
+
+    #[test]
+    fn a_value_that_no_key_can_hold_is_refused() {
+        let name = |bytes: usize| Bytes::from(vec![b'n'; bytes]);
+        for excess in [0, 1] {
+            let group = GroupPart { name: name(NAME_BYTES_MAX + excess), ..GroupPart::default() };
+            let stream = Value::Stream(vec![Piece::Head(Head::default()), Piece::Group(group)]);
+            for value in [stream, Value::SortedSet(vec![(name(MEMBER_BYTES_MAX + excess), 1.0)])] {
+                assert_eq!(decode(&encode(value, usize::MAX).expect("no limit")).is_ok(), excess == 0);
+            }
+        }
     }
 
     #[test]

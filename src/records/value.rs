@@ -6,7 +6,8 @@ use super::ndjson::{Item, Part};
 use super::ndjson_types::Stored;
 use super::record::{ListPart, Record};
 use crate::data::hyperloglog::Sketch;
-use crate::data::sorted::Scored;
+use crate::data::sorted::{MEMBER_BYTES_MAX, Scored};
+use crate::data::stream_group::NAME_BYTES_MAX;
 use crate::node::stream_copy::Piece;
 
 /// The value of a key that holds one type, without its expiry.
@@ -83,15 +84,32 @@ impl Value {
         vec![record(vec![part])]
     }
 
-    /// Reverses [`Self::into_records`]. Returns `None` unless the records hold exactly one value.
-    pub(super) fn from_records(mut records: Vec<Record>) -> Option<Self> {
-        if records.iter().any(|record| record.item.mixes || record.item.parts.len() > 1) {
+    /// Returns true if no name or member exceeds its limit. Otherwise a write would fail after the old value was deleted.
+    fn is_storable(&self) -> bool {
+        let has_short_names = |piece: &Piece| {
+            let Piece::Group(group) = piece else { return true };
+            let consumers =
+                group.consumers.iter().map(|it| &it.name).chain(group.pending.iter().map(|it| &it.consumer));
+            consumers.chain([&group.name]).all(|name| name.len() <= NAME_BYTES_MAX)
+        };
+        match self {
+            Self::SortedSet(members) => members.iter().all(|(member, _)| member.len() <= MEMBER_BYTES_MAX),
+            Self::Stream(pieces) => pieces.iter().all(has_short_names),
+            _ => true,
+        }
+    }
+
+    /// Reverses [`Self::into_records`]. Returns `None` unless the records hold exactly one value. It stops at the first
+    /// record that is missing or wrong, because a short line can take far more memory once it is parsed.
+    pub(super) fn from_records(records: impl Iterator<Item = Option<Record>>) -> Option<Self> {
+        let mut records = records.map(|record| record.filter(|it| !it.item.mixes && it.item.parts.len() <= 1));
+        let Record { mut item, list, stream, .. } = records.next()??;
+        if let Some(head @ Piece::Head(_)) = stream {
+            let pieces = [Some(head)].into_iter().chain(records.map(|record| record?.stream));
+            return pieces.collect::<Option<Vec<Piece>>>().map(Self::Stream).filter(Self::is_storable);
+        } else if records.next().is_some() {
             return None;
         }
-        if matches!(records.first()?.stream, Some(Piece::Head(_))) {
-            return records.into_iter().map(|record| record.stream).collect::<Option<Vec<Piece>>>().map(Self::Stream);
-        }
-        let Record { mut item, list, .. } = records.pop().filter(|_| records.is_empty())?;
         let value = match item.parts.pop() {
             None => Self::List { elements: list?.elements, ids: Vec::new() },
             Some(Part::String(string)) => Self::String(string),
@@ -105,6 +123,6 @@ impl Value {
             Some(Part::Flag(true)) => Self::Flag,
             Some(Part::Flag(false) | Part::Counter(_)) => return None,
         };
-        (!value.is_empty()).then_some(value)
+        (!value.is_empty() && value.is_storable()).then_some(value)
     }
 }
