@@ -110,12 +110,17 @@ fn a_cut_off_node_ends_the_waits_that_it_cannot_serve() {
     let mut reader = block(&cluster, cluster.resp(1), "XREADGROUP GROUP billing ada BLOCK 0 STREAMS orders >");
     let mut with_settings = block(&cluster, cluster.patient(1), "BRPOP jobs 0");
     let mut with_fallback = block(&cluster, cluster.resp(1), "TW.WITH FALLBACK one -- BRPOP local 0");
+    let mut after_write = block(&cluster, cluster.resp(1), "INCR count\r\nBRPOP jobs 0");
+    // A node that has served as a Sentinel disconnects more clients in place of an error.
+    cluster.resp(1).line(ASK_MASTER);
     let mut subscriber = cluster.resp(1);
     subscriber.check(&[("SUBSCRIBE news", "[subscribe")]);
     cluster.operate("faults cut n1 n2,n3 --for 120s");
 
     assert_eq!([popper.reply(), subscriber.reply()], ["(end)", "(end)"]);
     assert_starts(&with_settings.reply(), "-NOREPLICAS ");
+    assert_eq!(after_write.reply(), ":1");
+    assert_starts(&after_write.reply(), "-NOREPLICAS ");
     // A group's read that was in flight at the cut has an unknown outcome, and the worker then reads again.
     until("the reader is disconnected", || {
         let reply = reader.reply();

@@ -145,7 +145,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             let is_unavailable = answer.as_ref().is_err_and(failover::is_unavailable);
             has_written |= mutation && !is_unavailable;
             let forbids_resend = answer.is_err() && self.pipeline.forbids_resend(ticket);
-            let fails_over = is_unavailable && !has_written && !forbids_resend && self.should_fail_over(backend);
+            let fails_over =
+                is_unavailable && !has_written && !self.pipeline.has_written() && self.should_fail_over(backend);
             if is_unavailable && self.server.is_cut_off(backend) {
                 self.server.referrals.record(&self.session.client, style.slot, fails_over, backend.wall_ms());
             }

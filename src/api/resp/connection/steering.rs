@@ -70,19 +70,24 @@ impl<S> Connection<S> {
         }
     }
 
-    /// Closes a stranded connection, because clients seek another node only then, and an error stops many workers. A
-    /// blocking command gets an error if a reconnect would lose the session's settings or repeat a write.
+    /// Closes a stranded connection, because clients seek another node only then, and an error stops many workers. If
+    /// a reconnect would lose the session's settings or repeat a write, the connection stays, and a blocking command gets an error.
     fn leave_if_stranded(&mut self) {
         if !self.is_stranded() {
             return;
         }
         let client = &self.session.client;
-        if self.wait.is_some() && (self.pipeline.has_written() || !self.has_default_session()) {
-            client.state.blocked.end(Err(ErrorReply::new(Code::NoReplicas, CUT_OFF)));
-        } else {
+        let may_repeat_write = match self.wait {
+            Some(_) => self.pipeline.has_written(),
+            // In RESP3, a subscriber may send any command.
+            None => !self.queue.is_empty() || !self.cluster_client.is_quiet(self.backend.wall_ms()),
+        };
+        if !may_repeat_write && self.has_default_session() {
             tracing::debug!(peer = client.peer, "closing a waiting client's connection: node is cut off");
             self.server.referrals.record(client, None, true, self.backend.wall_ms());
             self.session.closing = true;
+        } else if self.wait.is_some() {
+            client.state.blocked.end(Err(ErrorReply::new(Code::NoReplicas, CUT_OFF)));
         }
     }
 

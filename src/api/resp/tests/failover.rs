@@ -300,6 +300,7 @@ async fn a_cut_off_node_disconnects_only_the_subscribers_that_it_sends_away() {
     at_one.expect("TW.CONSISTENCY READ one WRITE one\r\n", "+OK\r\n").await;
     at_one.expect("SUBSCRIBE news\r\n", subscribed).await;
     subscriber.expect("SUBSCRIBE news\r\n", subscribed).await;
+    node.state().wall_ms = 5_000;
     assert_eq!(subscriber.read_line().await, "");
     for mut kept in [listener, at_one] {
         kept.expect("PING\r\n", "*2\r\n$4\r\npong\r\n$0\r\n\r\n").await;
