@@ -1,8 +1,8 @@
 //! Checks that a rate limiter's key always expires.
 //!
 //! Clients increment a key, and a client that receives the reply 1 sets its TTL. After the last window has passed, the
-//! key must be gone. A key is exempt if a request of the window that never ends failed, was retried or had a degraded quorum:
-//! the client that should have set the TTL may then have missed its reply, or the TTL may have missed the write.
+//! key must be gone. A key is exempt if a client has seen an error in the window that never ends: that client may have
+//! missed the reply 1, or its `EXPIRE` may have failed.
 //!
 //! In a run without faults, only one client may receive the reply 1 in each window after the first.
 
@@ -35,7 +35,7 @@ pub(crate) fn check(world: &World, objects: &Objects) -> Result<(), String> {
         let Some(object) = objects.get(key).filter(|object| object.is_visible(u64::MAX)) else { continue };
         let (from_us, to_us) = endless_window(world, key, object, &calls);
         let is_exempt = |call: &&Call| {
-            world.exempts(Exemption::LimiterWithoutTtl, call, !is_clean(call))
+            world.exempts(Exemption::LimiterWithoutTtl, call, call.end != End::Acked || call.tries > 1)
                 || world.exempts(Exemption::WrongClock, call, world.clock_error_ms(0) > SKEW_MS_MAX)
                 || world.exempts(Exemption::SurvivorWithoutTtl, call, overtakes_expiry(world, call, &calls))
                 || has_clock_leapt(world, to_us)
