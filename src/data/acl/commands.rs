@@ -72,12 +72,7 @@ impl CommandRules {
                 !peers.is_empty() && peers.iter().all(|other| first.denied.contains(other.name))
             });
             // A group with exceptions, as in `-@sortedset +zadd`, must not open another way to the same data.
-            let is_alike = |other: &CommandInfo| match command.name {
-                // These two read or replace a value of any type.
-                "dump" => other.base == command.base,
-                "restore" => other.base == command.base || other.is_in("dangerous"),
-                _ => other.base == command.base && other.is_in("sortedset"),
-            };
+            let is_alike = |other: &CommandInfo| other.base == command.base && other.is_in("sortedset");
             if is_in_denied_group || is_alike(command) && denied.iter().copied().any(is_alike) {
                 self.denied.insert(command.name.to_owned());
             }
@@ -122,6 +117,15 @@ impl CommandRules {
         entries(&self.denied).find(is_comparable).map(|command| command.name)
     }
 
+    /// Returns true if the rules deny the command `name`. `DUMP` and `RESTORE` handle a value of any type, so they would bypass the
+    /// denial of another read or write. Such a user needs a grant for them.
+    pub(super) fn denies(&self, name: &str) -> bool {
+        let bypasses = |category| !self.granted.contains(name) && self.denied_on_a_key(category).is_some();
+        self.denied.contains(name)
+            || name == "dump" && bypasses(Category::Read)
+            || name == "restore" && bypasses(Category::Write)
+    }
+
     pub(super) fn intersect(&self, other: &Self) -> Self {
         Self { granted: &self.granted & &other.granted, denied: &self.denied | &other.denied }
     }
@@ -159,23 +163,18 @@ mod tests {
             current.set(Selection::Group(group), false);
             let mut second = current.clone();
             second.denied.retain(|name| catalog::named(name).unwrap().edition < 3);
-            assert_eq!(typed(second.clone().loaded()), typed(current), "{group}");
+            assert_eq!(second.clone().loaded(), current, "{group}");
             assert_eq!(second.clone().stored().loaded(), second, "{group}");
         }
     }
 
-    /// Omits the denials of the commands for values of any type, which the next test covers.
-    fn typed(mut rules: CommandRules) -> CommandRules {
-        rules.denied.retain(|name| !["dump", "restore"].contains(&name.as_str()));
-        rules
-    }
-
     #[test]
-    fn a_stored_denial_of_one_command_is_not_bypassed_by_dump_or_restore() {
-        for (name, wanted) in [("get", [true, false]), ("del", [false, true]), ("flushall", [false, true])] {
-            let earlier = CommandRules { denied: [name.to_owned()].into(), ..CommandRules::default() };
-            assert_eq!(["dump", "restore"].map(|it| earlier.clone().loaded().denied.contains(it)), wanted, "{name}");
-            assert_eq!(earlier.clone().stored().loaded(), earlier, "{name}");
+    fn only_a_grant_lets_dump_or_restore_bypass_another_denial() {
+        for (name, wanted) in [("get", [true, false]), ("del", [false, true]), ("keys", [false, false])] {
+            let mut rules = CommandRules { denied: [name.to_owned()].into(), ..CommandRules::default() };
+            assert_eq!(["dump", "restore"].map(|it| rules.denies(it)), wanted, "{name}");
+            rules.set(Selection::Name("dump"), true);
+            assert!(!rules.denies("dump"), "{name}");
         }
     }
 
@@ -193,8 +192,7 @@ mod tests {
                 let added = Selection::Group("sortedset").commands().filter(|command| command.edition > 1);
                 current.denied.extend(added.map(|command| command.name.to_owned()));
             }
-            let wanted = if is_granted { first.clone() } else { current };
-            assert_eq!(typed(first.clone().loaded()), typed(wanted), "{group}");
+            assert_eq!(first.clone().loaded(), if is_granted { first.clone() } else { current }, "{group}");
             // The same commands, named one by one under the second edition, stay as they are.
             assert_eq!(first.clone().stored().loaded(), first, "{group}");
         }

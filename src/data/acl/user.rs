@@ -144,7 +144,7 @@ impl User {
     /// Checks the user's rights for an action. The caller checks that the login is valid.
     pub(crate) fn permits_in<'a>(&self, scope: Scope, action: Action<'a>) -> Result<(), Missing<'a>> {
         let denied = match (scope, action) {
-            (Scope::Command(name), _) => self.commands.denied.contains(name).then_some(name),
+            (Scope::Command(name), _) => self.commands.denies(name).then_some(name),
             (Scope::Unnamed, Action::Read(_) | Action::Inspect(_)) => self.commands.denied_on_a_key(Category::Read),
             (Scope::Unnamed, Action::Write(_)) => self.commands.denied_on_a_key(Category::Write),
             (Scope::Unnamed | Scope::Step, _) => None,
