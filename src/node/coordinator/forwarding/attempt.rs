@@ -7,10 +7,9 @@ use super::inquiry::{Abandoned, Inquiry};
 use super::lease::{LEASE_MAX_US, Lease, is_leased, with_place};
 use super::reach::Reach;
 use super::{CHECK_US, Way};
-use crate::data::hyperloglog::SketchOp;
 use crate::data::id::NodeId;
 use crate::data::op::{RequestError, Response};
-use crate::data::operation::Operation;
+use crate::data::rerun::Rerun;
 use crate::node::coordinator::admit::is_at_limit;
 use crate::node::coordinator::errors::is_from_busy_owner;
 use crate::node::coordinator::forward::{Affinity, UNRESPONSIVE_US, reads_one_replica};
@@ -230,9 +229,10 @@ impl Coordinator {
     /// another owner only the round trip that its voucher saves, and any other node makes it only nearby.
     /// `LocalQuorum` allows no second round trip to another zone.
     fn needs_sign_of_life(&self, cx: &RequestContext, running: &InFlightRequest, to: NodeId) -> bool {
-        let is_sketch = matches!(running.operation(), Operation::HyperLogLog(SketchOp::Merge(_)));
+        let is_irreversible_addition =
+            running.operation().rerun() == Rerun::Irreversible && !running.prefers_first_owner(cx);
         if running.unit.action.is_some()
-            || !(running.operation().is_pop() || is_sketch)
+            || !(running.operation().is_pop() || is_irreversible_addition)
             || running.takes_zone_vouchers(cx, to) && !self.peers.is_late(to)
         {
             return false;
