@@ -9,13 +9,13 @@ use tokio::sync::oneshot;
 
 use super::pacing::Pacing;
 use super::pipeline::{Pipeline, Role};
-use super::steering::Steering;
 use crate::api::backend::Backend;
 use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::access;
 use crate::api::resp::blocking::AwaitedKeys;
 use crate::api::resp::client_state::{Client, Deferred, Session};
 use crate::api::resp::cluster::failover::ClusterClient;
+use crate::api::resp::cluster::services::HostServices;
 use crate::api::resp::context::Server;
 use crate::api::resp::dispatch::Resolved;
 use crate::api::resp::limits::backpressure::Backpressure;
@@ -119,6 +119,17 @@ pub(super) struct Wait {
     pub confirm: Option<oneshot::Sender<()>>,
     pub is_serial: bool,
     pub keys: Box<AwaitedKeys>,
+}
+
+/// The state of a connection's periodic check (`steering`).
+#[derive(Default)]
+pub(super) struct Steering {
+    /// Outlives a blocking command, so that a series of short waits is checked too.
+    pub timer: Option<Pin<Box<Sleep>>>,
+    /// Set if the client's host has asked this node for a master.
+    pub services: Option<Arc<HostServices>>,
+    /// The master at the latest check, if the client listens for a change.
+    pub candidate: Option<(String, u16)>,
 }
 
 pub(super) struct Connection<S> {

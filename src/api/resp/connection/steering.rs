@@ -3,8 +3,6 @@
 //! The connection checks the node's view of the cluster periodically. It sends `+switch-master` to a Sentinel client whose
 //! master has changed, and ends the waits and subscriptions that a cut-off node cannot serve.
 
-use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -13,27 +11,16 @@ use bytes::Bytes;
 use super::state::Connection;
 use crate::api::resp::cluster::node_info::NodeInfo;
 use crate::api::resp::cluster::ranking::{master_of, rank};
-use crate::api::resp::cluster::services::{DEFAULT_SERVICE, HostServices};
+use crate::api::resp::cluster::services::DEFAULT_SERVICE;
 use crate::api::resp::protocol::outcome::{Code, ErrorReply};
 use crate::host::locks::lock_anyway as lock;
-use crate::host::runtime::{self, Sleep};
+use crate::host::runtime;
 
 const SWITCH_CHANNEL: &[u8] = b"+switch-master";
 /// The time between two checks for a Sentinel client, and for any other client.
 const SENTINEL_INTERVAL: Duration = Duration::from_millis(250);
 const INTERVAL: Duration = Duration::from_secs(1);
 const CUT_OFF: &str = "NOREPLICAS this node is cut off from its peers; the command has taken nothing";
-
-/// The state of a connection's periodic check.
-#[derive(Default)]
-pub(super) struct Steering {
-    /// Outlives a blocking command, so that a series of short waits is checked too.
-    timer: Option<Pin<Box<Sleep>>>,
-    /// Set if the client's host has asked this node for a master.
-    services: Option<Arc<HostServices>>,
-    /// The master at the latest check, if the client listens for a change.
-    candidate: Option<(String, u16)>,
-}
 
 impl<S> Connection<S> {
     /// Runs the periodic check if it is due, and then returns `Ready`.
