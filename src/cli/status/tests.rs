@@ -251,7 +251,7 @@ fn versions_and_an_outdated_layout_are_reported() {
     let upgraded =
         Versions(Ok(Survey::sample(&record, |status| status.has_outdated_layout = status.member.name == "n2")));
     let text = cluster.text_with(Some(&upgraded));
-    for expected in ["  9\n", "`tidewater upgrade finalize` raises it to 9", "configuration of n2 is outdated"] {
+    for expected in ["  10\n", "`tidewater upgrade finalize` raises it to 10", "configuration of n2 is outdated"] {
         assert!(text.contains(expected), "{text}");
     }
 }

@@ -62,8 +62,8 @@ fn a_unit_that_pops_is_whole_or_absent_whenever_its_driver_dies() {
     // The driver dies at another stage of each pair of units.
     let mut connections = Vec::new();
     for pair in all.chunks(2) {
-        connections.extend([cluster.submit(2, &pair[0].script()), cluster.submit(2, &pair[1].transaction())]);
         cluster.rest(2_000);
+        connections.extend([cluster.submit(2, &pair[0].script()), cluster.submit(2, &pair[1].transaction())]);
     }
     cluster.kill(2);
     cluster.delays_us = Default::default();
