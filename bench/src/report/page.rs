@@ -48,6 +48,7 @@ pub(super) fn page(runs: &[Run], labels: &[String]) -> String {
                 (verdict_box(&Verdict::of_run(run), (runs.len() > 1).then_some(label)))
             }
         }
+        (part("Over time", figures::over_time(results, labels), faults(results, labels), "No second was measured."))
         section { h2 { "Summary" } (numbers(results, labels)) }
         @for (run, label) in runs.iter().zip(labels) {
             @if let Some(table) = sides::of_run(&run.details) {
@@ -82,12 +83,11 @@ pub(super) fn page(runs: &[Run], labels: &[String]) -> String {
 
 type Part = (&'static str, Option<Figure>, Markup, &'static str);
 
-/// Returns the plot sections as (heading, figure, table, text to show if there is no figure).
-fn parts(results: &[Results], labels: &[String]) -> [Part; 4] {
-    let (over_time, latency) = (figures::over_time(results, labels), figures::latency(results, labels));
+/// Returns the plot sections below the tables as (heading, figure, table, text to show if there is no figure).
+fn parts(results: &[Results], labels: &[String]) -> [Part; 3] {
+    let latency = figures::latency(results, labels);
     let (stale, healing) = (figures::staleness(results, labels), figures::healing(results, labels));
     [
-        ("Over time", over_time, faults(results, labels), "No second was measured."),
         ("Latency", latency, latencies(results, labels), "No operation was answered."),
         ("Staleness", stale, staleness(results, labels), "No read could be checked."),
         ("Convergence", healing, healings(results, labels), NOT_HEALED),

@@ -73,12 +73,17 @@ pub fn all(results: &[Results], labels: &[String]) -> io::Result<Vec<(&'static s
         let mut sheet = Writer::from_writer(Vec::new());
         sheet.write_record(heads)?;
         for (run, label) in results.iter().zip(labels) {
-            fill(&mut sheet, label, run)?;
+            fill(&mut sheet, &text(label), run)?;
         }
         let content = sheet.into_inner().map_err(|error| io::Error::other(error.to_string()))?;
         all.push((name, content));
     }
     Ok(all)
+}
+
+/// Puts an apostrophe before text that a spreadsheet would evaluate as a formula. Quotation marks do not prevent that.
+fn text(field: &str) -> String {
+    if field.trim_start().starts_with(['=', '+', '-', '@']) { format!("'{field}") } else { field.to_owned() }
 }
 
 fn slices(sheet: &mut Sheet, run: &str, results: &Results) -> csv::Result<()> {
@@ -106,12 +111,12 @@ fn operations(sheet: &mut Sheet, run: &str, results: &Results) -> csv::Result<()
         let latency = &one.latency;
         sheet.serialize((
             run,
-            &one.name,
-            &one.level,
+            text(&one.name),
+            text(&one.level),
             (latency.count, latency.mean_us, latency.min_us, latency.p50_us, latency.p90_us),
             (latency.p99_us, latency.p999_us, latency.p9999_us, latency.max_us),
             facts::operation_errors(one),
-            kinds.join("; "),
+            text(&kinds.join("; ")),
         ))?;
     }
     Ok(())
@@ -134,7 +139,7 @@ fn health(sheet: &mut Sheet, run: &str, results: &Results) -> csv::Result<()> {
 fn latency_cdf(sheet: &mut Sheet, run: &str, results: &Results) -> csv::Result<()> {
     for one in &results.operations {
         for (us, share) in &one.latency.cdf {
-            sheet.serialize((run, &one.name, &one.level, us, share))?;
+            sheet.serialize((run, text(&one.name), text(&one.level), us, share))?;
         }
     }
     Ok(())
@@ -146,7 +151,7 @@ fn staleness(sheet: &mut Sheet, run: &str, results: &Results) -> csv::Result<()>
             let span = (bucket.from_us, bucket.to_us);
             let counts = (bucket.reads, bucket.stale, bucket.reads_healthy, bucket.stale_healthy);
             let healing = (bucket.reads_healing, bucket.stale_healing);
-            sheet.serialize((run, &one.write_level, &one.read_level, span, counts, healing))?;
+            sheet.serialize((run, text(&one.write_level), text(&one.read_level), span, counts, healing))?;
         }
     }
     Ok(())
@@ -168,7 +173,7 @@ fn healing(sheet: &mut Sheet, run: &str, results: &Results) -> csv::Result<()> {
 
 fn receipts(sheet: &mut Sheet, run: &str, results: &Results) -> csv::Result<()> {
     for one in &results.receipts {
-        sheet.serialize((run, &one.operation, &one.level, one.owners, one.stand_ins, one.count))?;
+        sheet.serialize((run, text(&one.operation), text(&one.level), one.owners, one.stand_ins, one.count))?;
     }
     Ok(())
 }

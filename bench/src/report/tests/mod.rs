@@ -62,8 +62,8 @@ fn a_page_has_every_part() {
     let heads: Vec<String> = document.descendants().filter(|node| node.has_tag_name("h2")).map(text).collect();
     let expected = [
         "Verdict",
-        "Summary",
         "Over time",
+        "Summary",
         "Latency",
         "Staleness",
         "Convergence",
@@ -294,6 +294,27 @@ fn written_files_can_be_read_back() {
     let read = read(folder.path()).expect("the results");
     assert_eq!((read.slices, read.check, read.healings), (run.slices, run.check, run.healings));
     assert_eq!((read.faults, read.receipts, read.staleness), (run.faults, run.receipts, run.staleness));
+}
+
+#[test]
+fn text_of_a_run_cannot_become_a_formula() {
+    for formula in ["=1+1", "+1+1", "-1+1", "@SUM(1)"] {
+        let folder = tempfile::tempdir().expect("a folder");
+        let mut run = sample::outage(formula, 150, 1.0);
+        run.operations[0].name = formula.to_owned();
+        run.operations[0].level = formula.to_owned();
+        run.operations[0].errors = vec![(formula.to_owned(), 3)];
+        run.receipts[0].operation = formula.to_owned();
+        run.staleness[0].read_level = formula.to_owned();
+        let written = write(&[run], folder.path()).expect("written");
+        for file in written.files.iter().filter(|file| file.extension().is_some_and(|end| end == "csv")) {
+            for row in lines(file).iter().skip(1) {
+                assert_eq!(row[0].strip_prefix('\''), Some(formula), "{file:?}");
+                assert!(row.iter().all(|field| !field.starts_with(formula)), "{file:?}: {row:?}");
+            }
+        }
+        assert_eq!(read(folder.path()).expect("the results").setting.title, formula);
+    }
 }
 
 #[test]
