@@ -238,7 +238,24 @@ pub fn with_scenario(command: &Command, typed: &[String], name: &str) -> Result<
     let words = program.iter().chain(options).chain(rest);
     command.clone().try_get_matches_from(words).map_err(|error| match first_invalid_line(&text) {
         Some(wrong) => format!("{name}: {wrong}"),
-        None => error.exit(),
+        None => match local_only_reason(&schedule.options, rest) {
+            Some(reason) => clap::Error::raw(error.kind(), format!("{name}: {reason}\n")).exit(),
+            None => error.exit(),
+        },
+    })
+}
+
+/// Explains why a scenario with these options cannot run on the typed `--target`, if it cannot.
+fn local_only_reason(options: &[String], typed: &[String]) -> Option<String> {
+    const LOCAL_ONLY: [&str; 8] =
+        ["--nodes", "--replicas", "--port", "--protocol", "--set", "--regions", "--link-delay", "--link-bandwidth"];
+    let used: Vec<&str> = LOCAL_ONLY.into_iter().filter(|option| value_of(options, option).is_some()).collect();
+    (!used.is_empty() && value_of(typed, "--target").is_some()).then(|| {
+        format!(
+            "this scenario sets up its own cluster with {}, which the benchmark cannot apply to a running one; remove \
+             --target, or remove those options from a copy of the scenario",
+            used.join(", ")
+        )
     })
 }
 
@@ -558,6 +575,17 @@ mod tests {
         assert_eq!(run("run counters --keys 7").read_share, Some(0.3));
         assert_eq!(run("run counters --workload counter").read_share, Some(0.3), "the scenario's share applies");
         assert_eq!(run("run counters --workload mix --read-share 0.7").read_share, Some(0.7));
+    }
+
+    #[test]
+    fn a_scenario_that_sets_up_its_cluster_is_refused_for_a_target_with_the_reason() {
+        let reason = |name: &str, typed: &str| {
+            let schedule = schedule::parse(&scenarios::find(name).expect(name)).expect(name);
+            local_only_reason(&schedule.options, &[typed.to_owned()])
+        };
+        let refused = reason("regions", "--target=quic://a:1").expect("a reason");
+        assert!(refused.contains("with --regions, --link-delay, --link-bandwidth, which"), "{refused}");
+        assert_eq!((reason("regions", "--serial"), reason("halves", "--target=quic://a:1")), (None, None));
     }
 
     #[test]

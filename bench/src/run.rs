@@ -34,7 +34,7 @@ use crate::options::Options;
 use crate::report::{State, Verdict};
 use crate::results::{Cost, Details, FORMAT, LayoutChange, Limits, Made, Results, Run, Setting, Slice, Staleness};
 use crate::system_under_test::{self, SystemUnderTest};
-use crate::topology::{Home, Sides, Topology};
+use crate::topology::{Home, Topology};
 use crate::{Cpu, Machine, unless};
 
 /// Fixed pause for convergence when the servers have no status API.
@@ -187,6 +187,12 @@ async fn prepare(options: &Options, words: &[String], progress: &mpsc::Sender<Pr
     let world = Arc::new(world(&plan, &subject, &promises));
     let contended = Contended::named(&args.workload, world.ledger.run, args.keys, promises.contended);
     let clients = Arc::new(Clients { contended, ..place_clients(options, &plan, &subject, &topology)? });
+    // The wait for convergence tries every QUIC address, but no earlier step needs the layout's RESP addresses.
+    if args.target.is_some() && args.protocol() == Protocol::Resp {
+        for home in &clients.homes {
+            home.check_resp_is_reachable(args.timeout).await?;
+        }
+    }
     if let Injection::Nodes(injector) = &mut injection
         && let Some(local) = injector.local().filter(|_| world.resizes)
     {
@@ -216,9 +222,7 @@ async fn prepare(options: &Options, words: &[String], progress: &mpsc::Sender<Pr
 /// Chooses the homes of the clients, and a limit on their requests in flight that the open-file limit allows.
 fn place_clients(options: &Options, plan: &Plan, subject: &SystemUnderTest, topology: &Topology) -> Outcome<Clients> {
     let Options { args, more } = options;
-    // The addresses in a remote cluster's layout may be out of this machine's reach.
-    let sides = if args.target.is_some() && more.sides == Sides::Auto { Sides::None } else { more.sides };
-    let mut homes = topology.homes(sides, more.regions.is_some() || options.link().is_some(), &plan.schedule)?;
+    let mut homes = topology.homes(more.sides, more.regions.is_some() || options.link().is_some(), &plan.schedule)?;
     if args.rate.is_none() {
         homes.truncate(args.connections as usize);
     }

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use tidewater::ring::layout::Member;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use crate::faults::schedule::{Action, Effect, Fault, Schedule};
 
 /// The nodes that a client can reach.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Sides {
-    /// By zone or node if a local cluster has --regions or is partitioned, and otherwise none
+    /// By zone or node if the run has --regions or a network partition, and otherwise none
     #[default]
     Auto,
     /// Each client uses the nodes of one zone
@@ -34,6 +36,24 @@ pub(crate) struct Home {
 impl Home {
     pub fn node_names(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.name.clone()).collect()
+    }
+
+    /// Fails unless one of this home's nodes accepts a connection at the RESP address that the layout gives it.
+    pub async fn check_resp_is_reachable(&self, wait_max: Duration) -> Result<(), String> {
+        let mut failures = Vec::new();
+        for node in &self.nodes {
+            match timeout(wait_max, TcpStream::connect(node.resp.as_str())).await {
+                Ok(Ok(_)) => return Ok(()),
+                Ok(Err(error)) => failures.push(format!("{}: {error}", node.resp)),
+                Err(_) => failures.push(format!("{} does not answer", node.resp)),
+            }
+        }
+        Err(format!(
+            "the clients of {} must be cut off with it, but cannot reach the RESP address in the cluster's layout ({}); \
+             run the benchmark where they can, or let every client use every node with --sides none",
+            self.name,
+            failures.join("; ")
+        ))
     }
 
     /// Returns the places of this home's nodes among the lists of nodes that a fault names.
@@ -138,6 +158,21 @@ mod tests {
         topology.expand(&mut schedule)?;
         let homes = topology.homes(sides, has_regions, &schedule)?;
         Ok(homes.iter().map(|home| format!("{}:{}", home.name, home.side)).collect::<Vec<_>>().join(" "))
+    }
+
+    #[tokio::test]
+    async fn a_home_needs_one_reachable_resp_address() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let open = listener.local_addr().unwrap().to_string();
+        let member = |resp: &str| {
+            let (name, zone, quic, http) = Default::default();
+            Member { id: NodeId::from_name("n1"), name, zone, weight: 1, quic, resp: resp.to_owned(), http }
+        };
+        let mut home = Home { name: "z1".into(), nodes: vec![member("portless")], side: 0 };
+        let error = home.check_resp_is_reachable(Duration::from_secs(60)).await.unwrap_err();
+        assert!(["clients of z1", "portless", "--sides none"].iter().all(|part| error.contains(part)), "{error}");
+        home.nodes.push(member(&open));
+        assert_eq!(home.check_resp_is_reachable(Duration::from_secs(60)).await, Ok(()));
     }
 
     #[test]
