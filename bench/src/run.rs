@@ -201,6 +201,11 @@ async fn prepare(options: &Options, words: &[String], progress: &mpsc::Sender<Pr
     let (sample_sender, looks) = watch::channel(None);
     let poller = subject.client.clone().map(|client| tokio::spawn(look(client, world.clone(), sample_sender)));
     let mut player = Player::new(injection, plan.schedule.clone(), world.clone(), looks);
+    if args.target.is_some() && poller.is_some() {
+        player.observe_faults();
+    } else if args.target.is_some() && subject.is_tidewater {
+        announce(progress, "the report will mark no faults, because the nodes' status needs --quic and --tls-dir");
+    }
     let mut pool = Pool::start_with(&world, &clients, &subject.door, args.thread_count())?;
 
     if clients.contended.is_none() {
@@ -225,6 +230,12 @@ fn place_clients(options: &Options, plan: &Plan, subject: &SystemUnderTest, topo
     let mut homes = topology.homes(more.sides, more.regions.is_some() || options.link().is_some(), &plan.schedule)?;
     if args.rate.is_none() {
         homes.truncate(args.connections as usize);
+    }
+    // An observed fault may separate any two homes, so without a scenario each home is a side.
+    if args.target.is_some() && plan.schedule.faults.is_empty() {
+        for (side, home) in homes.iter_mut().enumerate() {
+            home.side = side;
+        }
     }
     let queues = (homes.len().max(1) * plan.workload.kinds().count()) as u64;
     let fitting = subject.door.workers_max(open_files_max()).saturating_sub(args.connections.into()) / queues;

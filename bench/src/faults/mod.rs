@@ -6,12 +6,14 @@
 //!   random      generates a scenario from a seed (pure)
 //!   injector    applies a fault, by signalling local processes or by sending commands to nodes
 //!   resize      adds and removes local nodes, and measures the data that moves
+//!   observed    derives the faults of a running cluster from its nodes' status (pure)
 //!   player      starts and ends each fault on time, and measures how long convergence takes
 //! ```
 
 pub(crate) mod injection;
 pub mod injector;
 mod lexer;
+mod observed;
 pub mod player;
 pub mod random;
 pub mod resize;

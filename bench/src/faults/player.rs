@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::injector::{Injector, try_each};
+use super::observed::{Change, Observer, down_links};
 use super::schedule::Schedule;
 use crate::cluster::Outcome;
 use crate::load::events::Edge;
@@ -59,6 +60,9 @@ pub async fn look(client: Client, world: Arc<World>, publish: watch::Sender<Opti
         let hints = statuses().map(|status| status.hints).sum();
         let backlogs = statuses().map(|status| status.hints + status.behind + status.peer_lag.values().sum::<u64>());
         world.health.note_backlog(backlogs.reduce(u64::saturating_add));
+        if let Some(links) = down_links(&status) {
+            world.health.note_down_links(links);
+        }
         let look = StatusSample { at_us: world.now_us(), level: status.is_in_sync(), behind: status.behind(), hints };
         publish.send_replace(Some(look));
         sleep(POLL_INTERVAL).await;
@@ -73,7 +77,7 @@ fn poll_interval(world: &World) -> Duration {
     if is_measured && world.health.now() != Health::Healing { SLOW_POLL_INTERVAL } else { POLL_INTERVAL }
 }
 
-/// The faults that were injected and the recoveries that followed.
+/// The faults that were injected or observed, and the recoveries that followed.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Played {
     pub spans: Vec<FaultSpan>,
@@ -95,6 +99,10 @@ pub struct Player<S> {
     baseline: u64,
     /// Start time and poll count of the current streak of polls at or below the baseline.
     calm: Option<(f64, u32)>,
+    /// Set if the player also records the faults that it did not inject.
+    observer: Option<Observer>,
+    /// The index in `played.spans` of the observed fault that is active.
+    observed: Option<usize>,
 }
 
 impl<S: Injector> Player<S> {
@@ -105,7 +113,24 @@ impl<S: Injector> Player<S> {
         looks: watch::Receiver<Option<StatusSample>>,
     ) -> Self {
         let (active, awaited) = (Vec::new(), Vec::new());
-        Self { surgeon, schedule, world, looks, played: Played::default(), active, awaited, baseline: 0, calm: None }
+        Self {
+            surgeon,
+            schedule,
+            world,
+            looks,
+            played: Played::default(),
+            active,
+            awaited,
+            baseline: 0,
+            calm: None,
+            observer: None,
+            observed: None,
+        }
+    }
+
+    /// Makes the player record the faults that the nodes observe during the measured period, whoever caused them.
+    pub(crate) fn observe_faults(&mut self) {
+        self.observer = Some(Observer::default());
     }
 
     fn now_s(&self) -> f64 {
@@ -151,7 +176,7 @@ impl<S: Injector> Player<S> {
         Ok(())
     }
 
-    /// Returns true if any fault is active.
+    /// Returns true if any injected fault is active.
     pub fn is_hurt(&self) -> bool {
         !self.active.is_empty()
     }
@@ -201,6 +226,9 @@ impl<S: Injector> Player<S> {
         let from_s = self.now_s();
         self.played.spans.push(FaultSpan { from_s, to_s: None, text: fault.text.clone() });
         self.active.push((at, self.played.spans.len() - 1));
+        if let Some(observer) = &mut self.observer {
+            observer.explain(fault.nodes());
+        }
         self.publish();
         self.world.health.begin_event(self.world.now_us(), Edge::Start, &fault.text);
         if self.surgeon.begin(&fault).await? {
@@ -219,22 +247,63 @@ impl<S: Injector> Player<S> {
         self.world.health.finish_event(self.world.now_us());
         let (_, span) = self.active.remove(place);
         self.awaited.retain(|awaited| *awaited != at);
+        self.close_span(span);
+        Ok(())
+    }
+
+    /// Records the end of a fault that is no longer active. The recovery begins if it was the last one.
+    fn close_span(&mut self, span: usize) {
         let now_s = self.now_s();
         self.played.spans[span].to_s = Some(now_s);
-        if self.active.is_empty() {
+        if self.active.is_empty() && self.observed.is_none() {
             self.played.healings.push(Healing { healed_at_s: now_s, level_after_s: None, behind: Vec::new() });
         }
         self.publish();
-        Ok(())
+    }
+
+    /// Begins, extends or ends the observed fault according to the latest poll.
+    fn observe(&mut self) {
+        let (now_us, now_s) = (self.world.now_us(), self.now_s());
+        let is_measured = now_s >= 0.0 && self.world.left_us() > 0;
+        let Some(observer) = self.observer.as_mut().filter(|observer| is_measured || observer.is_active()) else {
+            return;
+        };
+        let history = &self.world.health;
+        let text = match observer.update(history.down_links(), history.now() == Health::Calm) {
+            None => return,
+            Some(Change::Began | Change::Grew) => Some(observer.text()),
+            Some(Change::Ended) => None,
+        };
+        match (self.observed, text) {
+            (None, Some(text)) => {
+                history.begin_event(now_us, Edge::Start, &text);
+                history.finish_event(now_us);
+                self.observed = Some(self.played.spans.len());
+                self.played.spans.push(FaultSpan { from_s: now_s, to_s: None, text });
+                self.publish();
+            }
+            (Some(span), Some(text)) => {
+                self.played.spans[span].text = text;
+                self.publish();
+            }
+            (Some(span), None) => {
+                history.begin_event(now_us, Edge::End, &self.played.spans[span].text);
+                history.finish_event(now_us);
+                self.observed = None;
+                self.close_span(span);
+            }
+            (None, None) => {}
+        }
     }
 
     /// Publishes the active faults to the workers. With none active, the cluster counts as recovering until it is seen
     /// to converge.
     fn publish(&self) {
-        let texts: Vec<&str> = self.active.iter().map(|(at, _)| self.schedule.faults[*at].text.as_str()).collect();
+        let spans = self.active.iter().map(|(_, span)| *span).chain(self.observed);
+        let texts: Vec<&str> = spans.map(|span| self.played.spans[span].text.as_str()).collect();
         self.world.health.note_faults(self.world.now_us(), &texts.join("; "));
         *crate::lock(&self.world.faults_text) = texts.join("; ");
-        let health = if self.active.is_empty() { Health::Healing } else { Health::Hurt };
+        let health = if texts.is_empty() { Health::Healing } else { Health::Hurt };
         self.world.health.note(self.world.now_us(), health);
     }
 
@@ -269,6 +338,12 @@ impl<S: Injector> Player<S> {
     /// Under load the backlog is never zero, so a backlog at the pre-fault baseline counts as converged. If `still` is
     /// set, the load has ended and the replicas must be fully in sync.
     pub fn take(&mut self, look: StatusSample, still: bool) -> bool {
+        self.observe();
+        if self.observed.is_some() {
+            self.calm = None;
+            // The benchmark cannot end this fault, so replicas that are in sync despite it may be read back.
+            return still && look.level && self.active.is_empty();
+        }
         let at_s = self.world.at_s(look.at_us);
         let is_old = self.played.healings.last().is_some_and(|healing| at_s <= healing.healed_at_s);
         if !self.active.is_empty() || is_old {
@@ -364,6 +439,25 @@ mod tests {
     fn player(text: &str, looks: watch::Receiver<Option<StatusSample>>) -> Player<MockInjector> {
         let world = World::sample(Workload::named("mix", None, 0.0).expect("a workload"), 1);
         Player::new(MockInjector::default(), parse(text).expect("a scenario"), Arc::new(world), looks)
+    }
+
+    #[test]
+    fn a_fault_that_the_nodes_observe_is_recorded_like_an_injected_one() {
+        let mut player = player("", watch::channel(None).1);
+        let world = player.world.clone();
+        world.health.note_down_links([("n2".to_owned(), "n1".to_owned())].into());
+        player.take(StatusSample::default(), false);
+        assert!(player.played.spans.is_empty(), "observation is off");
+        player.observe_faults();
+        assert!(!player.take(StatusSample::default(), false));
+        assert_eq!(world.faults_text(), "while: observed: no contact n1 | n2");
+        assert!(!player.is_hurt(), "the benchmark has no fault to end");
+        world.health.note_down_links(Default::default());
+        player.take(StatusSample::default(), false);
+        assert!(matches!(&player.played.spans[..], [FaultSpan { to_s: Some(_), .. }]), "{:?}", player.played);
+        assert_eq!((player.played.healings.len(), world.health.now()), (1, Health::Healing));
+        assert!(player.take(StatusSample { at_us: u64::MAX, level: true, behind: Some(0), hints: 0 }, false));
+        assert_eq!(world.health.now(), Health::Calm);
     }
 
     #[tokio::test]

@@ -29,7 +29,7 @@ pub(crate) struct Event {
 /// A side and the name of an operation.
 type Group = (usize, &'static str);
 
-/// The counts of each group, by the index of the event. The schedule limits the number of events.
+/// The counts of each group, by the index of the event. The schedule and the limit on observed faults bound their number.
 #[derive(Default)]
 pub(crate) struct EventCounts(BTreeMap<(usize, Group), Counts>);
 

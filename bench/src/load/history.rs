@@ -10,6 +10,9 @@ use crate::results::Health;
 /// The most combinations of active faults that get figures of their own.
 const FAULT_NAMES_MAX: usize = 12;
 
+/// Pairs of node names.
+pub(crate) type Links = BTreeSet<(String, String)>;
+
 /// A timeline of health states, written by the fault player and read by all workers.
 #[derive(Debug)]
 pub struct History {
@@ -23,12 +26,14 @@ pub struct History {
     backlog: RwLock<Option<u64>>,
     /// The starts and ends of the faults, in order.
     events: RwLock<Vec<Event>>,
+    /// Each node with each peer that it considered down, at the latest poll to which a node replied.
+    down_links: RwLock<Links>,
 }
 
 impl Default for History {
     fn default() -> Self {
-        let (changes, faults, backlog, events) = Default::default();
-        Self { states: RwLock::new(vec![(0, Health::Calm)]), changes, faults, backlog, events }
+        let (changes, faults, backlog, events, down_links) = Default::default();
+        Self { states: RwLock::new(vec![(0, Health::Calm)]), changes, faults, backlog, events, down_links }
     }
 }
 
@@ -77,6 +82,14 @@ impl History {
 
     pub(crate) fn backlog(&self) -> Option<u64> {
         *self.backlog.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn note_down_links(&self, links: Links) {
+        *self.down_links.write().unwrap_or_else(PoisonError::into_inner) = links;
+    }
+
+    pub(crate) fn down_links(&self) -> Links {
+        self.down_links.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub fn begin_change(&self, now_us: u64) {
