@@ -77,11 +77,26 @@ pub enum Protocol {
     Resp,
 }
 
-/// The parsed `--target`: a protocol and the `host:port` of each node.
+/// The scheme of RESP over TLS.
+const TLS_SCHEME: &str = "rediss://";
+
+/// The parsed `--target`: a protocol and the `host:port` of each node. The nodes of a `rediss://` target keep that prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
     pub protocol: Protocol,
     pub nodes: Vec<String>,
+}
+
+impl Address {
+    /// Returns true for RESP over TLS.
+    pub(crate) fn is_rediss(&self) -> bool {
+        self.nodes.iter().any(|node| node.starts_with(TLS_SCHEME))
+    }
+
+    /// Returns the `host:port` of each node.
+    pub(crate) fn endpoints(&self) -> Vec<String> {
+        self.nodes.iter().map(|node| node.trim_start_matches(TLS_SCHEME).to_owned()).collect()
+    }
 }
 
 #[derive(Clone, Debug, Args)]
@@ -100,11 +115,12 @@ pub struct RunArgs {
     #[arg(long)]
     pub title: Option<String>,
 
-    /// Nodes to test: quic://HOST:PORT,... or resp://HOST:PORT,... [default: start a local cluster]. RESP targets take
-    /// their password from REDISCLI_AUTH and do not support TLS
+    /// Nodes to test: quic://HOST:PORT,..., resp://HOST:PORT,... or, for RESP over TLS, rediss://HOST:PORT,... [default:
+    /// start a local cluster]. RESP targets take their password from REDISCLI_AUTH
     #[arg(long, value_parser = address, help_heading = "Target")]
     pub target: Option<Address>,
-    /// Directory with ca.crt, client.crt and client.key, for a quic:// target or for --quic
+    /// Directory with ca.crt, client.crt and client.key, for a quic:// target or for --quic. A rediss:// target needs only
+    /// ca.crt, unless its server demands a client certificate
     #[arg(long, value_name = "DIR", help_heading = "Target")]
     pub tls_dir: Option<PathBuf>,
     /// QUIC addresses of the resp:// nodes, used to poll their status and inject faults
@@ -395,11 +411,18 @@ impl RunArgs {
         }
         self.check_clients()?;
         match &self.target {
+            Some(target) if target.nodes.iter().any(|node| node.contains('@')) => {
+                Err("--target takes no user or password: use --user, and put the password in REDISCLI_AUTH".into())
+            }
+            Some(target) if target.is_rediss() => match self.tls_dir {
+                Some(_) => Ok(workload),
+                None => Err("--target rediss:// needs --tls-dir, the directory with the server's ca.crt".into()),
+            },
             Some(Address { protocol: Protocol::Native, .. }) if self.tls_dir.is_none() => {
                 Err("--target quic:// needs --tls-dir, the directory with ca.crt, client.crt and client.key".into())
             }
             Some(Address { protocol: Protocol::Resp, .. }) if self.tls_dir.is_some() && self.quic.is_empty() => {
-                Err("with a resp:// target, --tls-dir needs --quic with the nodes' QUIC addresses".into())
+                Err("with a resp:// target, --tls-dir needs --quic with the nodes' QUIC addresses; for RESP over TLS, use rediss://".into())
             }
             None if self.tls_dir.is_some() => {
                 Err("--tls-dir needs --target; a local cluster creates its own certificates".into())
@@ -466,11 +489,15 @@ impl RunArgs {
 }
 
 fn address(text: &str) -> Result<Address, String> {
-    let wrong = || format!("'{text}' is not a target: use quic://HOST:PORT,... or resp://HOST:PORT,...");
+    let wrong = || {
+        format!(
+            "'{text}' is not a target: use quic://HOST:PORT,..., resp://HOST:PORT,... or, for RESP over TLS, rediss://HOST:PORT,..."
+        )
+    };
     let (scheme, rest) = text.split_once("://").ok_or_else(wrong)?;
     let protocol = match scheme {
         "quic" => Protocol::Native,
-        "resp" | "redis" => Protocol::Resp,
+        "resp" | "redis" | "rediss" => Protocol::Resp,
         _ => return Err(wrong()),
     };
     let nodes: Vec<String> = rest.split(',').map(|node| node.trim().to_owned()).collect();
@@ -478,7 +505,12 @@ fn address(text: &str) -> Result<Address, String> {
         node.rsplit_once(':')
             .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0))
     };
-    if nodes.iter().all(fits) { Ok(Address { protocol, nodes }) } else { Err(wrong()) }
+    // `checked_workload` refuses a password in the address, because an error of this parser would repeat it.
+    if !nodes.iter().all(fits) && !rest.contains('@') {
+        return Err(wrong());
+    }
+    let prefix = if scheme == "rediss" { TLS_SCHEME } else { "" };
+    Ok(Address { protocol, nodes: nodes.iter().map(|node| format!("{prefix}{node}")).collect() })
 }
 
 fn share(text: &str) -> Result<f64, String> {
@@ -605,6 +637,10 @@ mod tests {
         assert!(refused("run --workload siblings --protocol resp").contains("quic://"));
         assert!(refused("run --target quic://a:1").contains("--tls-dir"));
         assert!(refused("run --target resp://a:1 --tls-dir tls").contains("--quic"));
+        assert!(refused("run --target rediss://a:1").contains("--tls-dir"));
+        assert!(run("run --target rediss://a:1 --tls-dir tls").checked_workload().is_ok());
+        let with_password = refused("run --target rediss://ada:hunter2@a --tls-dir tls");
+        assert!(with_password.contains("REDISCLI_AUTH") && !with_password.contains("hunter2"));
         assert!(refused("run --wait 1").contains("--write-level"));
         assert!(refused("run --protocol resp --clients 2").contains("connections of its own"));
         assert!(refused("run --connections 4 --clients 5").contains("only 4 workers"));
@@ -630,6 +666,8 @@ mod tests {
         }
         let nodes = vec!["a:1".to_owned(), "b:2".to_owned()];
         assert_eq!(address("resp://a:1,b:2"), Ok(Address { protocol: Protocol::Resp, nodes }));
+        let secure = address("rediss://a:1,b:2").expect("a target");
+        assert!(secure.is_rediss() && secure.protocol == Protocol::Resp && secure.endpoints() == ["a:1", "b:2"]);
         for wrong in ["a:1", "http://a:1", "quic://a", "quic://", "quic://a:0", "quic://a:1,"] {
             assert!(address(wrong).is_err(), "{wrong}");
         }

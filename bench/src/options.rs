@@ -33,7 +33,7 @@ pub(crate) struct MoreArgs {
     /// A setting for every node of the local cluster, as for `tidewater node`; may be repeated
     #[arg(long = "set", value_name = "NAME=VALUE", conflicts_with = "target", help_heading = "Target")]
     pub settings: Vec<String>,
-    /// User name for a resp:// target; the password comes from REDISCLI_AUTH
+    /// User name for a resp:// or rediss:// target; the password comes from REDISCLI_AUTH
     #[arg(long, value_name = "NAME", requires = "target", help_heading = "Target")]
     pub user: Option<String>,
 

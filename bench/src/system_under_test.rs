@@ -1,6 +1,7 @@
 //! Starts a local cluster or connects to a remote one, and finds out its type and topology.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use tidewater::admin::ClusterStatus;
 use tidewater::{Client, ClientOptions};
 use tokio::time::timeout;
 
-use crate::args::{Protocol, RunArgs};
+use crate::args::{Address, Protocol, RunArgs};
 use crate::check::freshness::Guarantees;
 use crate::cluster::{Cluster, ClusterOptions, Outcome};
 use crate::load::pool::Connector;
@@ -17,7 +18,8 @@ use crate::options::Options;
 use crate::report::format;
 use crate::target::resp::RespOptions;
 use crate::target::slots::Shared;
-use crate::target::wire::Wire;
+use crate::target::transport::{TRY_PLAIN, load_tls};
+use crate::target::wire::{Login, Wire};
 
 /// The system under test.
 pub struct SystemUnderTest {
@@ -78,7 +80,9 @@ pub(crate) async fn open(all: &Options) -> Outcome<SystemUnderTest> {
     };
     let client = match (&local, &options) {
         (Some(cluster), _) => Some(cluster.client.clone()),
-        (None, Some(options)) => Some(Client::connect(options.clone()).await?),
+        (None, Some(options)) => Some(Client::connect(options.clone()).await.map_err(|error| {
+            format!("{error}\nquic:// and --quic need the nodes' QUIC ports; a RESP port needs resp:// or rediss://")
+        })?),
         (None, None) => None,
     };
     let layout = client.as_ref().map(|client| client.layout().0);
@@ -92,12 +96,14 @@ pub(crate) async fn open(all: &Options) -> Outcome<SystemUnderTest> {
     let consistency = args.consistency();
     let addresses = match (&local, &args.target) {
         (Some(cluster), _) => cluster.nodes.iter().map(|node| node.resp.clone()).collect(),
-        (None, Some(target)) => target.nodes.clone(),
+        (None, Some(target)) => target.endpoints(),
         (None, None) => Vec::new(),
     };
+    let tls_dir = args.tls_dir.as_deref().filter(|_| args.target.as_ref().is_some_and(Address::is_rediss));
+    let login = Login { user: all.more.user.clone(), tls: tls_dir.map(load_tls).transpose()? };
     let servers = match &client {
         Some(client) => versions_from_status(client).await,
-        None => versions_from_info(&addresses, all.more.user.as_deref(), args.timeout).await,
+        None => versions_from_info(&addresses, &login, args.timeout).await,
     };
     // A local cluster runs the program beside this one, which comes from the same build.
     let build = if cfg!(debug_assertions) { "development build" } else { "optimized build" };
@@ -109,14 +115,15 @@ pub(crate) async fn open(all: &Options) -> Outcome<SystemUnderTest> {
             let clients = args.client_count().unwrap_or(1);
             (Connector::Native { options, consistency, clients }, true)
         }
-        Protocol::Resp => connect_resp(all, &addresses).await?,
+        Protocol::Resp => connect_resp(all, &addresses, &login).await?,
     };
     let count =
         if nodes.is_empty() { String::new() } else { format!(", {} nodes{}", nodes.len(), describe_zones(all, zones)) };
+    let resp = if login.tls.is_some() { "RESP over TLS" } else { "RESP" };
     let text = match (args.protocol(), is_tidewater) {
         (Protocol::Native, _) => format!("tidewater{count}, native"),
-        (Protocol::Resp, true) => format!("tidewater{count}, RESP"),
-        (Protocol::Resp, false) => "redis, RESP".into(),
+        (Protocol::Resp, true) => format!("tidewater{count}, {resp}"),
+        (Protocol::Resp, false) => format!("redis, {resp}"),
     };
     let waits = if args.wait > 0 { format!(", WAIT {}", args.wait) } else { String::new() };
     let (levels, durability) = if is_tidewater {
@@ -158,9 +165,9 @@ async fn versions_from_status(client: &Client) -> String {
 }
 
 /// Returns the distinct versions of servers that are reachable only over RESP.
-async fn versions_from_info(addresses: &[String], user: Option<&str>, wait_max: Duration) -> String {
+async fn versions_from_info(addresses: &[String], login: &Login, wait_max: Duration) -> String {
     let ask = async |address: &String| {
-        let asked = async { Wire::open_as(address, user).await?.ask_text(&[b"INFO", b"server"]).await };
+        let asked = async { Wire::open_as(address, login).await?.ask_text(&[b"INFO", b"server"]).await };
         server_of(&timeout(wait_max, asked).await.ok()?.ok()?.ok()?)
     };
     named(join_all(addresses.iter().map(ask)).await.into_iter().flatten())
@@ -180,8 +187,8 @@ fn named(servers: impl Iterator<Item = String>) -> String {
 }
 
 /// Connects over RESP. Returns the connection settings and whether the server is Tidewater.
-async fn connect_resp(all: &Options, addresses: &[String]) -> Outcome<(Connector, bool)> {
-    let (args, guarantees, user) = (&all.args, all.guarantees(), all.more.user.as_deref());
+async fn connect_resp(all: &Options, addresses: &[String], login: &Login) -> Outcome<(Connector, bool)> {
+    let (args, guarantees) = (&all.args, all.guarantees());
     let consistency = args.consistency();
     let mut words: Vec<String> = ["TW.CONSISTENCY", "WRITE"].map(String::from).into();
     words.push(consistency.write.to_string());
@@ -197,17 +204,17 @@ async fn connect_resp(all: &Options, addresses: &[String]) -> Outcome<(Connector
     let mut last = String::new();
     for address in addresses {
         let asked: Vec<&[u8]> = usual.iter().map(String::as_bytes).collect();
-        let reply = timeout(args.timeout, async { Wire::open_as(address, user).await?.ask_text(&asked).await }).await;
+        let reply = timeout(args.timeout, async { Wire::open_as(address, login).await?.ask_text(&asked).await }).await;
         let is_tidewater = match reply {
             Ok(Ok(Ok(_))) => true,
             Ok(Ok(Err(reply))) if reply.to_ascii_lowercase().contains("unknown command") => false,
             Ok(Ok(Err(reply))) => return Err(format!("{address}: {reply}").into()),
             Ok(Err(error)) => {
-                last = format!("{address}: {error}");
+                last = format!("{address}: {error}{}", scheme_advice(error.kind(), login));
                 continue;
             }
             Err(_) => {
-                last = format!("{address} does not answer");
+                last = format!("{address} does not answer{}", scheme_advice(io::ErrorKind::TimedOut, login));
                 continue;
             }
         };
@@ -227,10 +234,21 @@ async fn connect_resp(all: &Options, addresses: &[String]) -> Outcome<(Connector
             greeting: is_tidewater.then(|| usual.clone()),
             greeting_all: is_tidewater.then(|| greeting("all".into(), guarantees.for_final_check())),
         };
-        let shared = Shared::open_as(addresses, is_tidewater, user).await?;
+        let shared = Shared::open_as(addresses, is_tidewater, login.clone()).await?;
         return Ok((Connector::Resp(Arc::new(shared), Arc::new(options)), is_tidewater));
     }
     Err(format!("no server answered: {last}").into())
+}
+
+/// Returns the advice to append to a failed first connection, if a wrong scheme can cause that failure.
+fn scheme_advice(failure: io::ErrorKind, login: &Login) -> String {
+    use io::ErrorKind::{ConnectionRefused, ConnectionReset, TimedOut, UnexpectedEof};
+    match (failure, login.tls.is_some()) {
+        (ConnectionRefused, _) => "; if this is a QUIC port, use quic://".to_owned(),
+        (ConnectionReset | UnexpectedEof, false) => "; if the server expects TLS, use rediss://".to_owned(),
+        (TimedOut, true) => format!("; {TRY_PLAIN}"),
+        _ => String::new(),
+    }
 }
 
 // Former name, kept for compatibility.

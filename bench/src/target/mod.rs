@@ -3,6 +3,7 @@
 pub mod native;
 pub mod resp;
 pub mod slots;
+pub(crate) mod transport;
 pub mod wire;
 
 use bytes::Bytes;

@@ -204,7 +204,7 @@ impl Resp {
     }
 
     async fn open(&self, address: &str) -> io::Result<Wire> {
-        let mut wire = Wire::open_as(address, self.shared.user.as_deref()).await?;
+        let mut wire = Wire::open_as(address, &self.shared.login).await?;
         let greeting = if self.reads_all { &self.options.greeting_all } else { &self.options.greeting };
         if let Some(words) = greeting {
             let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use redis_protocol::resp2::types::RangeFrame;
 use tokio::time::timeout;
 
-use super::wire::Wire;
+use super::wire::{Login, Wire};
 
 const SLOTS: usize = 16_384;
 /// Minimum interval between refreshes of the slot map.
@@ -60,8 +60,7 @@ pub struct Shared {
     pub any_answers: bool,
     /// The map is never refreshed.
     is_pinned: bool,
-    /// The user as which every connection logs in, unless it is the default user.
-    pub(super) user: Option<String>,
+    pub(super) login: Login,
     away_until_ms: Vec<AtomicU64>,
 }
 
@@ -75,7 +74,7 @@ impl Shared {
             refreshed_ms: AtomicU64::new(0),
             any_answers,
             is_pinned: false,
-            user: None,
+            login: Login::default(),
             away_until_ms: (0..NODES_MAX).map(|_| AtomicU64::new(0)).collect(),
         }
     }
@@ -85,19 +84,19 @@ impl Shared {
         Self { is_pinned: true, ..Self::without_slots(&[address.to_owned()], true) }
     }
 
-    /// Returns a route for the same user that never leaves these Tidewater nodes.
+    /// Returns a route with the same login that never leaves these Tidewater nodes.
     pub(crate) fn confined_to(&self, addresses: &[String]) -> Self {
-        Self { is_pinned: true, user: self.user.clone(), ..Self::without_slots(addresses, true) }
+        Self { is_pinned: true, login: self.login.clone(), ..Self::without_slots(addresses, true) }
     }
 
     /// Fetches the slot map from the first address that replies. Rejects several unclustered Redis servers, because a
     /// write to one would be missing on the others.
     pub async fn open(addresses: &[String], any_answers: bool) -> io::Result<Self> {
-        Self::open_as(addresses, any_answers, None).await
+        Self::open_as(addresses, any_answers, Login::default()).await
     }
 
-    pub(crate) async fn open_as(addresses: &[String], any_answers: bool, user: Option<&str>) -> io::Result<Self> {
-        let shared = Self { user: user.map(String::from), ..Self::without_slots(addresses, any_answers) };
+    pub(crate) async fn open_as(addresses: &[String], any_answers: bool, login: Login) -> io::Result<Self> {
+        let shared = Self { login, ..Self::without_slots(addresses, any_answers) };
         shared.ask().await?;
         if !any_answers && addresses.len() > 1 && shared.read().owners.is_empty() {
             let message = format!("{}: not a cluster: name one server", addresses.join(","));
@@ -185,7 +184,7 @@ impl Shared {
     }
 
     async fn ask_one(&self, address: &str, known: &Map) -> io::Result<Map> {
-        let mut wire = Wire::open_as(address, self.user.as_deref()).await?;
+        let mut wire = Wire::open_as(address, &self.login).await?;
         let reply = wire.ask(&[b"CLUSTER", b"SLOTS"]).await?;
         Ok(match reply {
             RangeFrame::Array(entries) if !entries.is_empty() => {

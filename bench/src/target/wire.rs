@@ -5,8 +5,9 @@ use std::io;
 use bytes::BytesMut;
 use redis_protocol::resp2::decode::decode_range;
 use redis_protocol::resp2::types::RangeFrame;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use super::transport::Transport;
 
 /// Longer replies are treated as a protocol error.
 const REPLY_BYTES_MAX: usize = 64 << 20;
@@ -15,9 +16,21 @@ const REPLY_BYTES_MAX: usize = 64 << 20;
 /// line.
 const PASSWORD: &str = "REDISCLI_AUTH";
 
+/// The first bytes of a TLS alert, with which a TLS server answers a plain command.
+const TLS_ALERT: &[u8] = &[0x15, 0x03];
+
+/// The settings with which a connection reaches a server and logs in.
+#[derive(Clone, Default)]
+pub(crate) struct Login {
+    /// `None` for the default user.
+    pub user: Option<String>,
+    /// `None` for plain TCP.
+    pub tls: Option<TlsConnector>,
+}
+
 /// A RESP connection. Discard it after an error, because replies may no longer match their commands.
 pub struct Wire {
-    stream: TcpStream,
+    stream: Transport,
     out: Vec<u8>,
     input: BytesMut,
     /// Number of bytes at the start of `input` that belong to replies already returned.
@@ -26,14 +39,15 @@ pub struct Wire {
 
 impl Wire {
     pub async fn open(address: &str) -> io::Result<Self> {
-        Self::open_as(address, None).await
+        Self::open_as(address, &Login::default()).await
     }
 
-    /// Like [`Self::open`], but logs in as `user` instead of the default user.
-    pub(crate) async fn open_as(address: &str, user: Option<&str>) -> io::Result<Self> {
+    /// Like [`Self::open`], but with the user and the TLS settings of `login`.
+    pub(crate) async fn open_as(address: &str, login: &Login) -> io::Result<Self> {
         let password = std::env::var(PASSWORD).ok();
-        let Some(user) = user else { return Self::open_with(address, password.as_deref()).await };
-        let mut wire = Self::open_with(address, None).await?;
+        let tls = login.tls.as_ref();
+        let Some(user) = &login.user else { return Self::open_with(address, tls, password.as_deref()).await };
+        let mut wire = Self::open_with(address, tls, None).await?;
         match wire.ask_text(&[b"AUTH", user.as_bytes(), password.unwrap_or_default().as_bytes()]).await? {
             Ok(_) => Ok(wire),
             Err(message) => {
@@ -45,12 +59,11 @@ impl Wire {
 
     /// Returns true if the server has closed this idle connection, or has sent bytes that no command asked for.
     pub(crate) fn is_broken(&self) -> bool {
-        !self.stream.try_read(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+        self.stream.is_broken()
     }
 
-    async fn open_with(address: &str, password: Option<&str>) -> io::Result<Self> {
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
+    async fn open_with(address: &str, tls: Option<&TlsConnector>, password: Option<&str>) -> io::Result<Self> {
+        let stream = Transport::connect(address, tls).await?;
         let (out, input) = (Vec::with_capacity(1 << 10), BytesMut::with_capacity(16 << 10));
         let mut wire = Self { stream, out, input, taken: 0 };
         // A server without a password rejects `AUTH` but still accepts commands.
@@ -72,7 +85,7 @@ impl Wire {
     }
 
     pub async fn send(&mut self) -> io::Result<()> {
-        let sent = self.stream.write_all(&self.out).await;
+        let sent = self.stream.send(&self.out).await;
         self.out.clear();
         sent
     }
@@ -87,6 +100,9 @@ impl Wire {
             }
             let decoded = match self.input.len() {
                 0 => None,
+                _ if self.input.starts_with(TLS_ALERT) => {
+                    return Err(io::Error::new(io::ErrorKind::InvalidData, "the server expects TLS: use rediss://"));
+                }
                 _ => decode_range(&self.input[self.taken..])
                     .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))?,
             };
@@ -98,13 +114,8 @@ impl Wire {
             if self.input.len() - self.taken > REPLY_BYTES_MAX {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "reply exceeds the size limit"));
             }
-            let (mut reader, mut writer) = self.stream.split();
-            tokio::select! {
-                biased;
-                written = writer.write(&self.out), if !self.out.is_empty() => drop(self.out.drain(..written?)),
-                read = reader.read_buf(&mut self.input) => if read? == 0 {
-                    return Err(io::ErrorKind::UnexpectedEof.into());
-                },
+            if self.stream.receive(&mut self.input, &mut self.out).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
     }
@@ -171,6 +182,7 @@ pub fn bulk(out: &mut Vec<u8>, word: &[u8]) {
 
 #[cfg(test)]
 pub(super) mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
     use tokio::task::JoinHandle;
 
@@ -206,9 +218,9 @@ pub(super) mod tests {
     async fn wrong_password_fails_and_unneeded_password_does_not() {
         const UNNEEDED: &str = "-ERR AUTH without any password configured\r\n";
         let (address, server) = scripted(&[&["+OK\r\n"], &[UNNEEDED], &["-WRONGPASS invalid\r\n"]]).await;
-        assert!(Wire::open_with(&address, Some("secret")).await.is_ok());
-        assert!(Wire::open_with(&address, Some("secret")).await.is_ok());
-        let error = Wire::open_with(&address, Some("secret")).await.err().expect("it is wrong").to_string();
+        assert!(Wire::open_with(&address, None, Some("secret")).await.is_ok());
+        assert!(Wire::open_with(&address, None, Some("secret")).await.is_ok());
+        let error = Wire::open_with(&address, None, Some("secret")).await.err().expect("it is wrong").to_string();
         assert!(error.contains(PASSWORD) && error.contains("WRONGPASS"), "{error}");
         assert_eq!(server.await.expect("a server").0, ["*2\r\n$4\r\nAUTH\r\n$6\r\nsecret\r\n"; 3]);
     }
