@@ -28,6 +28,7 @@ use crate::cluster::Outcome;
 
 pub mod args;
 pub mod check;
+pub(crate) mod cleanup;
 pub mod cluster;
 pub mod each;
 pub mod faults;

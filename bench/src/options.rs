@@ -1,5 +1,6 @@
 //! All options of a run. New options belong here, because a field in [`RunArgs`] would break struct literals.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::parser::ValueSource;
@@ -66,6 +67,11 @@ pub(crate) struct MoreArgs {
     /// Settle for this level if too few nodes can be reached
     #[arg(long, value_name = "LEVEL", conflicts_with_all = ["serial", "max_age"], help_heading = "Consistency")]
     pub fallback: Option<Level>,
+
+    /// Remove the keys that this run wrote to the target, after the final check. With the output directory of an earlier run,
+    /// remove that run's keys and generate no load
+    #[arg(long, value_name = "DIR", require_equals = true, requires = "target", help_heading = "Result")]
+    pub remove_keys: Option<Option<PathBuf>>,
 }
 
 impl From<RunArgs> for Options {
@@ -151,6 +157,10 @@ impl Options {
             (
                 workload.is_contended() && is_native,
                 "this workload sends Redis commands: use --protocol resp or a resp:// target",
+            ),
+            (
+                matches!(more.remove_keys, Some(Some(_))),
+                "--remove-keys=DIR generates no load, so only `tidewater bench run` takes it",
             ),
             (
                 workload.scans() && self.guarantees() != Guarantees::default(),

@@ -65,6 +65,19 @@ pub struct Details {
     pub anomalies: Vec<Anomaly>,
     pub limits: Limits,
     pub events: Vec<EventFigures>,
+    /// The keys that the run left in a running cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) keys_left: Option<WrittenKeys>,
+}
+
+/// The keys that a run sent a write to. Each is named `b<run in hexadecimal>:<number>`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct WrittenKeys {
+    pub run: u32,
+    /// The first and the last number of each range of keys.
+    pub ranges: Vec<(u32, u32)>,
+    /// The keys are queues, so some also have a list of the jobs in progress.
+    pub are_queues: bool,
 }
 
 /// The cost of a fault's start or end to the requests of one kind and side, until the next such event.

@@ -26,16 +26,17 @@ use crate::load::contended::Contended;
 use crate::load::keys::Distribution;
 use crate::load::pace::Rate;
 use crate::load::pool::{Pool, Stage};
-use crate::load::values::Name;
 use crate::load::workload::{Kind, Workload};
 use crate::load::world::World;
 use crate::machine::{Meter, made};
 use crate::options::Options;
 use crate::report::{State, Verdict};
-use crate::results::{Cost, Details, FORMAT, LayoutChange, Limits, Made, Results, Run, Setting, Slice, Staleness};
+use crate::results::{
+    Cost, Details, FORMAT, LayoutChange, Limits, Made, Results, Run, Setting, Slice, Staleness, WrittenKeys,
+};
 use crate::system_under_test::{self, SystemUnderTest};
 use crate::topology::{Home, Topology};
-use crate::{Cpu, Machine, unless};
+use crate::{Cpu, Machine, cleanup, unless};
 
 /// Fixed pause for convergence when the servers have no status API.
 const FIXED_SETTLE: Duration = Duration::from_secs(10);
@@ -123,7 +124,19 @@ pub async fn run_with(
     {
         return done.map_err(|error| format!("{error}; {left}").into());
     }
-    done
+    let mut run = done?;
+    if let Some(keys) = run.details.keys_left.as_ref().filter(|_| options.more.remove_keys.is_some()) {
+        announce(progress, "removing the run's keys");
+        let removed = unless(stop(), cleanup::remove(keys, &ready.subject.door, options.guarantees().serial)).await;
+        match removed {
+            Ok(()) => run.details.keys_left = None,
+            Err(why) => announce(progress, &format!("the removal stopped: {why}")),
+        }
+    }
+    if let Some(keys) = &run.details.keys_left {
+        announce(progress, &format!("the run's keys, b{:08x}:NUMBER, stay in the cluster", keys.run));
+    }
+    Ok(run)
 }
 
 /// Ends the active faults. Returns a warning if some may still be active.
@@ -327,9 +340,10 @@ impl Ready {
             anomalies: self.clients.contended.as_ref().map(Contended::anomalies).unwrap_or_default(),
             limits: Limits { machine_cpu_share: measured.machine_cpu_share, ..sum.limits },
             events: sum.events.figures(&self.world, |side| self.clients.side_name(side)),
+            keys_left: self.plan.args.target.is_some().then(|| self.written_keys()),
         };
         let run = Run { results, details };
-        self.report_leftovers(&run, progress);
+        self.keep_evidence(&run, progress);
         run
     }
 
@@ -370,17 +384,17 @@ impl Ready {
         Ok(true)
     }
 
-    /// Reports the keys left in a remote cluster, or keeps a local cluster's files if the checker found a violation.
-    fn report_leftovers(&mut self, run: &Run, progress: &mpsc::Sender<Progress>) {
-        if self.plan.args.target.is_some() {
-            let ledger = &self.world.ledger;
-            let name = |key| String::from_utf8_lossy(Name::of(ledger.run, key).as_bytes()).into_owned();
-            let last = ledger.claimed() - 1;
-            announce(
-                progress,
-                &format!("{} keys stay in the cluster: {} to {}", run.results.check.keys, name(0), name(last)),
-            );
-        } else if Verdict::of_run(run).state == State::Broken
+    fn written_keys(&self) -> WrittenKeys {
+        let ledger = &self.world.ledger;
+        match &self.clients.contended {
+            Some(workload) => workload.written_keys(),
+            None => WrittenKeys::new(ledger.run, (0..ledger.claimed()).filter(|key| ledger.is_written(*key)), false),
+        }
+    }
+
+    /// Keeps a local cluster's files if the checker found a violation.
+    fn keep_evidence(&mut self, run: &Run, progress: &mpsc::Sender<Progress>) {
+        if Verdict::of_run(run).state == State::Broken
             && let Some(folder) = self.player.surgeon.keep()
         {
             announce(progress, &format!("the nodes' logs and stores are kept in {}", folder.display()));

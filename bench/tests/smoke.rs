@@ -325,6 +325,33 @@ fn settings_reach_the_nodes_and_a_resp_target_takes_a_user_name() {
 }
 
 #[test]
+fn a_run_removes_its_own_keys_and_no_others() {
+    let folder = tempfile::tempdir().expect("a folder");
+    // The cluster of a second run is the target. That run only reads its 300 keys.
+    let mut host = small_run("22260", "--nodes 1 --workload c --rate 1 --duration 5m --out");
+    host.arg(folder.path()).env("TMPDIR", folder.path());
+    let mut host = host.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("it was built");
+    let mut progress = BufReader::new(host.stderr.take().expect("a pipe")).lines().map_while(Result::ok);
+    let is_ready = progress.any(|line| line.contains("warming up"));
+    let count = || -> Option<usize> {
+        let mut server = redis::Client::open("redis://127.0.0.1:22260").ok()?.get_connection().ok()?;
+        redis::cmd("KEYS").arg("*").query::<Vec<String>>(&mut server).ok().map(|keys| keys.len())
+    };
+    let line = "run --target resp://127.0.0.1:22260 --keys 20 --connections 2 --rate 20 --warm-up 0s --duration 1s --settle 0s";
+    let kept = Ended::with_report(&mut bench(line));
+    let after_first = count();
+    let removed = Ended::with_report(bench(line).arg("--remove-keys"));
+    let after_second = count();
+    let flag = format!("--remove-keys={}", kept.out.path().join("out").display());
+    let later = bench(line).arg(flag).output().expect("it was built");
+    let counts = [after_first, after_second, count()];
+    host.kill().and_then(|()| host.wait()).expect("a child of ours");
+    assert!(is_ready && kept.output.contains("repeat the command with --remove-keys="), "{}", kept.output);
+    assert!(removed.code == Some(0) && later.status.success(), "{} {later:?}", removed.output);
+    assert_eq!(counts, [Some(320), Some(320), Some(300)]);
+}
+
+#[test]
 fn command_comparison_names_every_missing_program() {
     let empty = tempfile::tempdir().expect("a folder");
     let ended = bench("compare-commands").env("PATH", empty.path()).output().expect("it was built");

@@ -18,6 +18,7 @@ mod pipeline;
 mod probe;
 pub(crate) mod progress;
 mod redis_cluster;
+pub(crate) mod remove_keys;
 mod scale;
 mod soak;
 mod stores;

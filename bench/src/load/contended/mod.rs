@@ -5,13 +5,13 @@
 
 mod conflicts;
 mod locks;
-mod queues;
+pub(crate) mod queues;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use rand::RngExt;
@@ -46,6 +46,8 @@ enum Models {
 pub struct Contended {
     run: u32,
     keys: usize,
+    /// For each key, whether a write was sent to it.
+    written: Vec<AtomicBool>,
     promise: Promise,
     models: Models,
     operations: AtomicU32,
@@ -64,7 +66,13 @@ impl Contended {
             _ => return None,
         };
         let (operations, tally, findings) = Default::default();
-        Some(Self { run, keys: keys as usize, promise, models, operations, tally, findings })
+        let written = (0..keys).map(|_| AtomicBool::new(false)).collect();
+        Some(Self { run, keys: keys as usize, written, promise, models, operations, tally, findings })
+    }
+
+    pub(crate) fn written_keys(&self) -> crate::results::WrittenKeys {
+        let numbers = (0..self.keys as u32).filter(|number| self.written[*number as usize].load(Ordering::Relaxed));
+        crate::results::WrittenKeys::new(self.run, numbers, matches!(self.models, Models::Queues(_)))
     }
 
     /// Runs and checks one operation on a uniformly chosen key.
@@ -153,6 +161,7 @@ impl Key<'_> {
 
     /// Like [`Self::send`], but counts an unknown outcome.
     async fn write(&self, target: &mut impl Commands, words: &[&str]) -> Result<Reply, Refusal> {
+        self.workload.written[self.number].store(true, Ordering::Relaxed);
         let reply = self.send(target, words).await;
         lock(&self.workload.tally).check.unknown += u64::from(WriteOutcome::of(&reply) == WriteOutcome::Unknown);
         reply

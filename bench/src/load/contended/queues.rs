@@ -20,8 +20,13 @@ const BACKLOG: usize = 16;
 const BACKLOG_MAX: usize = 10_000;
 
 /// Names the list of the jobs in progress. Its hash tag puts it into the queue's slot.
-fn in_progress(key: &Key<'_>) -> String {
-    format!("{{{}}}:taken", key.name)
+fn in_progress(queue: &str) -> String {
+    format!("{{{queue}}}:taken")
+}
+
+/// Returns the name of the list of the jobs in progress, if the queue with this name and number is reliable.
+pub(crate) fn in_progress_list(queue: &str, number: usize) -> Option<String> {
+    number.is_multiple_of(2).then(|| in_progress(queue))
 }
 
 pub(super) async fn step(
@@ -49,7 +54,8 @@ pub(super) async fn step(
 }
 
 async fn pop(key: &Key<'_>, model: &Mutex<Queue>, target: &mut impl Commands) -> Result<(), Refusal> {
-    let (is_reliable, in_progress) = (key.number.is_multiple_of(2), in_progress(key));
+    let list = in_progress_list(&key.name, key.number);
+    let (is_reliable, in_progress) = (list.is_some(), list.unwrap_or_default());
     let words: &[&str] =
         if is_reliable { &["LMOVE", &key.name, &in_progress, "LEFT", "RIGHT"] } else { &["LPOP", &key.name] };
     let pop = lock(model).begin_pop();
@@ -74,7 +80,7 @@ pub(super) async fn finish(key: &Key<'_>, model: &Mutex<Queue>, target: &mut imp
         _ => Err(MALFORMED),
     };
     // In this order, a late `LMOVE` cannot hide a job from both reads.
-    let (queued, taken) = (read(&key.name).await?, read(&in_progress(key)).await?);
+    let (queued, taken) = (read(&key.name).await?, read(&in_progress(&key.name)).await?);
     let (findings, unproven) = lock(model).finish(&queued, &taken);
     lock(&key.workload.tally).check.unproven += unproven as u64;
     key.checked(findings);
