@@ -145,7 +145,7 @@ pub struct RunArgs {
     #[arg(long, value_name = "TEXT", help_heading = "Target")]
     pub durability: Option<String>,
 
-    /// a to f (YCSB), mix, counter, set, map, siblings, locks, queues or conflicts
+    /// a to f (YCSB), mix, counter, set, map, siblings, locks, queues, conflicts or transactions
     #[arg(long, default_value = "mix", help_heading = "Load")]
     pub workload: String,
     /// Fraction of requests that are reads, from 0 to 1
@@ -154,7 +154,7 @@ pub struct RunArgs {
     /// Fraction of writes that are deletes, from 0 to 1
     #[arg(long, value_parser = share, default_value = "0", help_heading = "Load")]
     pub delete_share: f64,
-    /// Number of keys; locks, queues and conflicts use 8 unless this is given
+    /// Number of keys; locks, queues, conflicts and transactions use 8 unless this is given
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=20_000_000), help_heading = "Load")]
     pub keys: u32,
     /// Key distribution: uniform, zipfian, zipfian:EXPONENT or latest [default: the workload's own]. Not for workload

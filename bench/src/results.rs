@@ -145,6 +145,18 @@ pub struct Anomaly {
     pub name: String,
     pub allowed: u64,
     pub violations: u64,
+    /// `None` in older results.
+    #[serde(default)]
+    pub(crate) by_state: Option<StateCounts>,
+}
+
+/// Counts by the worst state of the cluster during the request that showed the anomaly.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct StateCounts {
+    pub calm: u64,
+    pub hurt: u64,
+    pub healing: u64,
+    pub final_check: u64,
 }
 
 /// Signs that the load generator or the machine limited a run. An unsent request is not an error of the store.

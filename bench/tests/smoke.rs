@@ -141,6 +141,17 @@ fn siblings_of_rival_writers_are_all_kept() {
 }
 
 #[test]
+fn transactions_and_scripts_with_ttls_are_checked() {
+    let line = "run --port 22280 --workload transactions --connections 4 --rate 50 --warm-up 0s --duration 4s";
+    let results = Ended::with_report(&mut bench(line)).results::<Run>(0).results;
+    assert_eq!(results.check.keys_read_at_end, 8, "{:?}", results.check);
+    for name in ["transaction", "script"] {
+        let is_answered = results.operations.iter().any(|one| one.name == name && one.latency.count > 0);
+        assert!(is_answered, "{name}: {:?}", results.operations);
+    }
+}
+
+#[test]
 fn interrupt_ends_the_load_and_keeps_the_measurements() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut command = small_run("22180", "--duration 10m --fault 'at 1s pause n3'");

@@ -4,6 +4,7 @@
 //!   ledger                                 per-key state: started, acknowledged and unknown writes
 //!   register, counter, members, siblings   the rules for each data type (pure)
 //!   locks, queues, conflicts, anomalies    the rules for keys that clients compete for (pure)
+//!   units                                  the rules for transactions, scripts and TTLs (pure)
 //!   freshness                              the age of a stale read, and the guarantees that forbid it (pure)
 //!   promises                               what a run's consistency options let the checker demand
 //!   tally                                  verdict counts, per load thread
@@ -27,3 +28,4 @@ pub(crate) mod queues;
 pub mod register;
 pub mod siblings;
 pub mod tally;
+pub(crate) mod units;

@@ -127,7 +127,7 @@ pub struct Workload {
     pub distribution: Distribution,
 }
 
-/// The names that `--workload` accepts, apart from [`contended::NAMES`].
+/// The names that `--workload` accepts, apart from those of [`contended`].
 pub const NAMES: [&str; 11] = ["a", "b", "c", "d", "e", "f", "mix", "counter", "set", "map", "siblings"];
 
 impl Workload {
@@ -162,7 +162,7 @@ impl Workload {
                 (Model::Maps, zipfian, vec![(GetField, read), (SetField, write * 0.7), (IncrementField, write * 0.3)])
             }
             "siblings" => (Model::Siblings, zipfian, vec![(ReadSiblings, read), (WriteSiblings, write)]),
-            _ if contended::NAMES.contains(&lower.as_str()) => {
+            _ if contended::ALL_NAMES.contains(&lower.as_str()) => {
                 if read_share.is_some() || delete_share > 0.0 {
                     return Err(format!("workload {name} has its own shares: remove --read-share and --delete-share"));
                 }
@@ -171,7 +171,7 @@ impl Workload {
                 return Ok(Self { text: lower, model: Model::Strings, shares, distribution: Distribution::Uniform });
             }
             _ => {
-                let names = [&NAMES[..], &contended::NAMES].concat().join(", ");
+                let names = [&NAMES[..], &contended::ALL_NAMES].concat().join(", ");
                 return Err(format!("'{name}' is not a workload: use one of {names}"));
             }
         };
@@ -211,7 +211,7 @@ impl Workload {
 
     /// Returns true if the clients compete for keys; see [`contended`].
     pub(crate) fn is_contended(&self) -> bool {
-        contended::NAMES.contains(&self.text.as_str())
+        contended::ALL_NAMES.contains(&self.text.as_str())
     }
 
     /// Returns true if the workload has scans, which do not use the key distribution.

@@ -6,6 +6,7 @@
 //! - `summary`: the terminal summary at the end of a run
 //! - `live`: the progress display during a run
 
+mod anomalies;
 mod changes;
 mod compare;
 pub(crate) mod events;

@@ -2,6 +2,7 @@
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
+use super::anomalies;
 use super::changes;
 use super::events;
 use super::facts::{self, Fact};
@@ -56,6 +57,13 @@ pub(super) fn page(runs: &[Run], labels: &[String]) -> String {
                     h2 { "Sides" @if runs.len() > 1 { ": " (label) } }
                     (table.html())
                     p class="note" { (sides::NOTE) }
+                }
+            }
+            @if let Some(table) = anomalies::table(&run.details.anomalies) {
+                section {
+                    h2 { "Anomalies" @if runs.len() > 1 { ": " (label) } }
+                    (table.html())
+                    p class="note" { (anomalies::NOTE) }
                 }
             }
             @if !run.details.events.is_empty() {

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use super::table::Table;
 use super::verdict::Verdict;
-use super::{changes, events, facts, format, sides};
+use super::{anomalies, changes, events, facts, format, sides};
 use crate::results::{Health, Latency, Results, Run, Setting};
 
 /// Maximum entries in each list, such as error causes or recoveries. The HTML report has more.
@@ -22,6 +22,7 @@ pub fn run_summary(run: &Run) -> String {
     let _ = writeln!(text, "{}\n", Verdict::of_run(run).lines().join("\n"));
     throughput(&mut text, results);
     latency(&mut text, results);
+    text.extend(anomalies::table(&run.details.anomalies).map(|table| table.text() + "\n"));
     text.extend(sides::of_run(&run.details).map(|table| table.text() + "\n"));
     text.extend(events::text(&run.details.events).map(|table| table + "\n"));
     staleness(&mut text, results);

@@ -272,7 +272,7 @@ mod tests {
         {
             let mut run = Run::default();
             run.results.check.keys_read_at_end = 1;
-            run.details.anomalies.push(Anomaly { name: "two holders".into(), allowed: 2, violations });
+            run.details.anomalies.push(Anomaly { name: "two holders".into(), allowed: 2, violations, by_state: None });
             let verdict = Verdict::of_run(&run);
             assert!(verdict.state == state && verdict.headline.contains(text), "{verdict:?}");
         }

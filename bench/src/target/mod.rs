@@ -160,6 +160,19 @@ pub trait Commands {
     /// Sends a command to the server of `key` and follows redirections. It never repeats a command that may have run.
     async fn command(&mut self, key: &[u8], words: &[&[u8]]) -> Result<Reply, Refusal>;
 
+    /// Sends `commands` between `MULTI` and `EXEC`, and returns the reply to `EXEC`. A target that can change its connection
+    /// between two commands must override this method.
+    #[doc(hidden)]
+    async fn transaction(&mut self, key: &[u8], commands: &[&[&str]]) -> Result<Reply, Refusal> {
+        self.command(key, &["MULTI".as_bytes()]).await?;
+        for command in commands {
+            let words: Vec<&[u8]> = command.iter().map(|word| word.as_bytes()).collect();
+            // The server itself discards a transaction with a refused command.
+            let _ = self.command(key, &words).await;
+        }
+        self.command(key, &["EXEC".as_bytes()]).await.map_err(|refusal| Refusal { may_have_happened: true, ..refusal })
+    }
+
     /// Makes all later commands read at level `all`, for the final check.
     fn read_from_all(&mut self);
 }

@@ -331,11 +331,53 @@ impl Commands for Resp {
         self.follow(self.map.owner(slot(key)).unwrap_or(self.home), &command, is_write, reply).await
     }
 
+    async fn transaction(&mut self, key: &[u8], commands: &[&[&str]]) -> Result<Reply, Refusal> {
+        self.refresh();
+        let node = self.connect(self.map.owner(slot(key)).unwrap_or(self.home)).await?;
+        let Some(wire) = &mut self.wires[node] else { return Err(NOT_SENT) };
+        let ended = timeout(self.options.timeout, transact(wire, commands, self.options.wait)).await;
+        let failed = match ended {
+            // The slot has moved, and `lose` fetches the new slot map.
+            Ok(Ok(Err(Refusal { why: FOLLOW, .. }))) => Refusal { why: "moved", may_have_happened: true },
+            Ok(Ok(result)) => return result,
+            Ok(Err(_)) => BROKEN,
+            Err(_) => NO_ANSWER,
+        };
+        self.lose(node).await;
+        Err(failed)
+    }
+
     fn read_from_all(&mut self) {
         if !std::mem::replace(&mut self.reads_all, true) {
             self.wires.clear();
         }
     }
+}
+
+/// Sends a whole transaction in one write, and then waits for `replicas` replicas unless that is 0.
+async fn transact(wire: &mut Wire, commands: &[&[&str]], replicas: u32) -> io::Result<Result<Reply, Refusal>> {
+    wire::command(wire.out(), &[b"MULTI"]);
+    for command in commands {
+        let words: Vec<&[u8]> = command.iter().map(|word| word.as_bytes()).collect();
+        wire::command(wire.out(), &words);
+    }
+    wire::command(wire.out(), &[b"EXEC"]);
+    if replicas > 0 {
+        wait(wire.out(), replicas);
+    }
+    let mut refused = None;
+    for _ in 0..=commands.len() {
+        let queued = wire.reply().await?;
+        refused = refused.or(reply(wire, queued).err());
+    }
+    let frame = wire.reply().await?;
+    let is_whole_error = refused.is_none() && matches!(frame, RangeFrame::Error(_));
+    let mut result = refused.map_or_else(|| reply(wire, frame), Err);
+    if replicas > 0 && !matches!(wire.reply().await?, RangeFrame::Integer(count) if count >= i64::from(replicas)) {
+        result = result.and(Err(Refusal { why: "too few replicas", may_have_happened: true }));
+    }
+    // Only an error in place of the whole reply can mean that no command was applied.
+    Ok(result.map_err(|error| Refusal { may_have_happened: error.may_have_happened || !is_whole_error, ..error }))
 }
 
 fn reply(wire: &Wire, frame: RangeFrame) -> Result<Reply, Refusal> {
@@ -536,6 +578,22 @@ mod tests {
         let mut answers = Vec::new();
         timeout(Duration::from_secs(20), target.call(&[large], &mut answers)).await.expect("it gives up");
         assert_eq!(answers[0].told, Err(BROKEN));
+    }
+
+    #[tokio::test]
+    async fn an_error_inside_a_transaction_leaves_its_outcome_unknown() {
+        const REPLIES: &[&str] = &[
+            "+OK\r\n+QUEUED\r\n*1\r\n:1\r\n",
+            "+OK\r\n+QUEUED\r\n-NOREPLICAS needs 2\r\n",
+            "+OK\r\n+QUEUED\r\n*1\r\n-NOREPLICAS needs 2\r\n",
+        ];
+        let (address, _server) = scripted(&[REPLIES]).await;
+        let options = RespOptions { timeout: Duration::from_secs(60), wait: 0, greeting: None, greeting_all: None };
+        let mut target = Resp::new(Arc::new(Shared::pinned(&address)), Arc::new(options), 0);
+        for expected in [Ok(Reply::List(vec![Reply::Integer(1)])), Err(false), Err(true)] {
+            let result = target.transaction(b"k", &[&["INCR", "k"]]).await;
+            assert_eq!(result.map_err(|refusal| refusal.may_have_happened), expected);
+        }
     }
 
     #[tokio::test]

@@ -1,4 +1,4 @@
-//! The workloads in which clients compete for a few keys: locks, queues and conflicting writes.
+//! The workloads in which clients compete for a few keys: locks, queues, conflicting writes and transactions.
 //!
 //! Each sends Redis commands and passes the replies to its model in `check`. The run's [`Promise`] decides whether an
 //! anomaly is allowed or a violation.
@@ -8,6 +8,7 @@ mod locks;
 pub(crate) mod queues;
 #[cfg(test)]
 mod tests;
+mod units;
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -23,11 +24,13 @@ use super::world::World;
 use crate::check::anomalies::{Finding, Promise, WriteOutcome};
 use crate::check::last::PATIENCE;
 use crate::check::tally::Tally;
-use crate::results::{Anomaly, Check};
+use crate::results::{Anomaly, Check, Health, StateCounts};
 use crate::target::{Commands, Refusal, Reply};
 use crate::{check, lock};
 
 pub const NAMES: [&str; 3] = ["locks", "queues", "conflicts"];
+/// [`NAMES`], whose length is part of its released type, and the other workloads of this module.
+pub(crate) const ALL_NAMES: [&str; 4] = [NAMES[0], NAMES[1], NAMES[2], "transactions"];
 /// The load ends after this many operations, because the models keep up to 20 bytes for each.
 const OPERATIONS_MAX: u32 = 50_000_000;
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -40,6 +43,7 @@ enum Models {
     Locks(Vec<Mutex<check::locks::Lock>>),
     Queues(Vec<Mutex<check::queues::Queue>>),
     Conflicts(Vec<Mutex<check::conflicts::SharedRegister>>),
+    Units(Vec<Mutex<check::units::ExpiringHash>>),
 }
 
 /// The state that all workers of such a workload share.
@@ -53,16 +57,17 @@ pub struct Contended {
     operations: AtomicU32,
     tally: Mutex<Tally>,
     /// The number of findings for each rule's name.
-    findings: Mutex<BTreeMap<&'static str, u64>>,
+    findings: Mutex<BTreeMap<&'static str, StateCounts>>,
 }
 
 impl Contended {
-    /// Returns `None` unless `name` is one of [`NAMES`].
+    /// Returns `None` unless `name` is one of [`NAMES`] or `transactions`.
     pub fn named(name: &str, run: u32, keys: u32, promise: Promise) -> Option<Self> {
         let models = match name.to_ascii_lowercase().as_str() {
             "locks" => Models::Locks((0..keys).map(|_| Mutex::default()).collect()),
             "queues" => Models::Queues((0..keys).map(|_| Mutex::default()).collect()),
             "conflicts" => Models::Conflicts((0..keys).map(|_| Mutex::default()).collect()),
+            "transactions" => Models::Units((0..keys).map(|_| Mutex::default()).collect()),
             _ => return None,
         };
         let (operations, tally, findings) = Default::default();
@@ -83,11 +88,12 @@ impl Contended {
             world.end_now();
         }
         let at = random.random_range(0..self.keys);
-        let key = &self.key(world, at);
+        let key = &Key { began_us: Some(world.now_us()), ..self.key(world, at) };
         match &self.models {
             Models::Locks(models) => locks::step(key, &models[at], target).await,
             Models::Queues(models) => queues::step(key, &models[at], target, random).await,
             Models::Conflicts(models) => conflicts::step(key, &models[at], target, random).await,
+            Models::Units(models) => units::step(key, &models[at], target, random).await,
         }
     }
 
@@ -101,6 +107,7 @@ impl Contended {
                 Models::Locks(models) => locks::read_holder(key, &models[at], target).await.map(drop),
                 Models::Queues(models) => queues::finish(key, &models[at], target).await,
                 Models::Conflicts(models) => conflicts::finish(key, &models[at], target).await,
+                Models::Units(models) => units::finish(key, &models[at], target).await,
             };
             match read {
                 Ok(()) => {
@@ -125,11 +132,18 @@ impl Contended {
             Models::Locks(_) => check::locks::RULES,
             Models::Queues(_) => check::queues::RULES,
             Models::Conflicts(_) => check::conflicts::RULES,
+            Models::Units(_) => check::units::RULES,
         };
         let anomalies = rules.iter().filter_map(|rule| {
-            let count = *lock(&self.findings).get(rule.name)?;
+            let states = *lock(&self.findings).get(rule.name)?;
+            let count = states.calm + states.hurt + states.healing + states.final_check;
             let violations = if self.promise >= rule.forbidden_from { count } else { 0 };
-            Some(Anomaly { name: rule.name.to_owned(), allowed: count - violations, violations })
+            Some(Anomaly {
+                name: rule.name.to_owned(),
+                allowed: count - violations,
+                violations,
+                by_state: Some(states),
+            })
         });
         anomalies.collect()
     }
@@ -141,7 +155,7 @@ impl Contended {
     }
 
     fn key<'a>(&'a self, world: &'a World, number: usize) -> Key<'a> {
-        Key { workload: self, world, number, name: format!("b{:08x}:{number}", self.run) }
+        Key { workload: self, world, number, name: format!("b{:08x}:{number}", self.run), began_us: None }
     }
 }
 
@@ -151,6 +165,8 @@ struct Key<'a> {
     world: &'a World,
     number: usize,
     name: String,
+    /// The start of the operation, or `None` in the final check.
+    began_us: Option<u64>,
 }
 
 impl Key<'_> {
@@ -161,8 +177,13 @@ impl Key<'_> {
 
     /// Like [`Self::send`], but counts an unknown outcome.
     async fn write(&self, target: &mut impl Commands, words: &[&str]) -> Result<Reply, Refusal> {
+        self.count_write(self.send(target, words)).await
+    }
+
+    /// Awaits a request that writes to this key, and counts an unknown outcome.
+    async fn count_write(&self, request: impl Future<Output = Result<Reply, Refusal>>) -> Result<Reply, Refusal> {
         self.workload.written[self.number].store(true, Ordering::Relaxed);
-        let reply = self.send(target, words).await;
+        let reply = request.await;
         lock(&self.workload.tally).check.unknown += u64::from(WriteOutcome::of(&reply) == WriteOutcome::Unknown);
         reply
     }
@@ -191,7 +212,15 @@ impl Key<'_> {
     fn report(&self, findings: impl IntoIterator<Item = Finding>) {
         let Self { workload, world, name, .. } = self;
         for (rule, number) in findings {
-            *lock(&workload.findings).entry(rule.name).or_default() += 1;
+            let state = self.began_us.map(|began_us| world.health.worst_since(began_us));
+            let mut counted = lock(&workload.findings);
+            let counts = counted.entry(rule.name).or_default();
+            match state {
+                Some(Health::Calm) => counts.calm += 1,
+                Some(Health::Hurt) => counts.hurt += 1,
+                Some(Health::Healing) => counts.healing += 1,
+                None => counts.final_check += 1,
+            }
             if workload.promise >= rule.forbidden_from {
                 let (at_s, faults) = (world.at_s(world.now_us()), world.faults_text());
                 lock(&workload.tally)

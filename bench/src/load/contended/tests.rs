@@ -123,6 +123,22 @@ async fn a_linearizable_store_passes_despite_unknown_outcomes() {
     }
 }
 
+#[test]
+fn an_anomaly_counts_for_the_worst_state_during_its_request() {
+    let workload = Contended::named("transactions", 1, 1, Promise::Weak).unwrap();
+    let world = World::sample(Workload::named("transactions", None, 0.0).unwrap(), 1);
+    for (at_us, health) in [(10, Health::Hurt), (20, Health::Healing), (30, Health::Calm)] {
+        world.health.note(at_us, health);
+    }
+    for began_us in [Some(5), Some(15), Some(25), Some(35), None] {
+        let key = Key { began_us, ..workload.key(&world, 0) };
+        key.report([(INVENTED, 0)]);
+    }
+    let [anomaly] = &workload.anomalies()[..] else { panic!("one kind of anomaly") };
+    let expected = StateCounts { calm: 1, hurt: 2, healing: 1, final_check: 1 };
+    assert_eq!((anomaly.violations, anomaly.by_state), (5, Some(expected)));
+}
+
 #[tokio::test]
 async fn each_injected_bug_is_seen_at_every_level_and_fails_those_that_forbid_it() {
     use Promise::{Majority, Serial, Weak};
