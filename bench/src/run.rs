@@ -129,6 +129,8 @@ pub async fn run_with(
         announce(progress, "removing the run's keys");
         let removed = unless(stop(), cleanup::remove(keys, &ready.subject.door, options.guarantees().serial)).await;
         match removed {
+            // A write that some owners lack may bring its key back.
+            Ok(()) if run.results.check.not_level => {}
             Ok(()) => run.details.keys_left = None,
             Err(why) => announce(progress, &format!("the removal stopped: {why}")),
         }

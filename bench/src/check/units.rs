@@ -97,7 +97,7 @@ impl ExpiringHash {
     pub fn acknowledge(&mut self, token: usize, start: Start, seen: Snapshot, now_ms: u32) -> Option<Finding> {
         self.units[token].outcome = WriteOutcome::Acknowledged;
         self.units[token].ended_ms = now_ms;
-        if seen.creator.is_none() {
+        if [seen.creator, seen.first, seen.second] == [None; 3] {
             self.lives_until_ms = self.lives_until_ms.max(start.at_ms + TTL_MS - MARGIN_MS);
         }
         let replaced = seen.first?;

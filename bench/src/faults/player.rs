@@ -27,7 +27,9 @@ const BASELINE_S: f64 = 2.0;
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Under load, recovery ends after this many consecutive polls with a backlog at or below the baseline.
 const CALM_POLLS: u32 = 5;
-/// Maximum number of backlog samples kept per recovery.
+/// The nodes observe a fault within about this many seconds. The backlog of that time is no part of the baseline.
+const DETECTION_S: f64 = 10.0;
+/// Maximum number of backlog samples kept per recovery, and of rises of the baseline.
 const SAMPLES_MAX: usize = 3_000;
 
 /// The result of one status poll of all nodes. `level` is true if the replicas are in sync.
@@ -97,6 +99,8 @@ pub struct Player<S> {
     awaited: Vec<usize>,
     /// Baseline: the largest backlog seen before the first fault.
     baseline: u64,
+    /// The time of each rise of the baseline, and its value before.
+    rises: Vec<(f64, u64)>,
     /// Start time and poll count of the current streak of polls at or below the baseline.
     calm: Option<(f64, u32)>,
     /// Set if the player also records the faults that it did not inject.
@@ -122,6 +126,7 @@ impl<S: Injector> Player<S> {
             active,
             awaited,
             baseline: 0,
+            rises: Vec::new(),
             calm: None,
             observer: None,
             observed: None,
@@ -276,6 +281,8 @@ impl<S: Injector> Player<S> {
         };
         match (self.observed, text) {
             (None, Some(text)) => {
+                let first_recent = self.rises.iter().find(|(at_s, _)| *at_s + DETECTION_S > now_s);
+                self.baseline = first_recent.map_or(self.baseline, |(_, before)| *before);
                 history.begin_event(now_us, Edge::Start, &text);
                 history.finish_event(now_us);
                 self.observed = Some(self.played.spans.len());
@@ -361,7 +368,10 @@ impl<S: Injector> Player<S> {
             _ => None,
         };
         match self.played.healings.last_mut() {
-            None if at_s >= 0.0 => self.baseline = self.baseline.max(look.behind.unwrap_or(0)),
+            None if at_s >= 0.0 && look.behind > Some(self.baseline) && self.rises.len() < SAMPLES_MAX => {
+                self.rises.push((at_s, self.baseline));
+                self.baseline = look.behind.unwrap_or(0);
+            }
             Some(healing) if healing.level_after_s.is_none() => {
                 if let Some(behind) = look.behind.or(self.world.health.backlog())
                     && healing.behind.len() < SAMPLES_MAX

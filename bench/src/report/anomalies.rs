@@ -4,8 +4,8 @@ use super::format;
 use super::table::Table;
 use crate::results::{Anomaly, Health};
 
-pub(super) const NOTE: &str =
-    "An anomaly counts for the worst state during the request that showed it. Its cause may be earlier.";
+pub(super) const NOTE: &str = "An anomaly counts for the worst state during the request that showed it. Its cause may be earlier, and \
+     the nodes observe a fault some seconds after it has begun.";
 
 /// Returns the table, or `None` if no anomaly was counted by state.
 pub(super) fn table(anomalies: &[Anomaly]) -> Option<Table> {

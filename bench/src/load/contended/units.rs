@@ -52,7 +52,7 @@ pub(super) async fn step(
         }
         Err(refusal) => {
             // A script's own error leaves its earlier commands applied.
-            let is_rejected = !refusal.may_have_happened && refusal.why != "ERR";
+            let is_rejected = !refusal.may_have_happened && !matches!(refusal.why, "ERR" | "NOPERM" | "WRONGTYPE");
             let outcome = if is_rejected { WriteOutcome::Rejected } else { WriteOutcome::Unknown };
             key.report(lock(model).fail(token, outcome));
         }
