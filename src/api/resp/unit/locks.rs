@@ -266,7 +266,10 @@ impl Shared {
             let mut outcome = Ok(());
             while let Some((key, Response { result, receipt })) = replies.next().await {
                 let node = receipt.coordinator.unwrap_or_else(|| backend.me());
-                outcome = outcome.and(result.map(|reply| lock(&self.lock_set).record(key, &reply, node)));
+                match result {
+                    Ok(reply) => lock(&self.lock_set).record(key, &reply, node),
+                    Err(error) => outcome = outcome.and(lock(&self.lock_set).record_failure(&key, error)),
+                }
             }
             outcome?;
             lock(&self.lock_set).advance(mono_us())?;

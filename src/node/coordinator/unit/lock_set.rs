@@ -220,6 +220,16 @@ impl LockSet {
         }
     }
 
+    /// Records that a request of the current round has failed, and returns the `error` that ends the unit. A failed release is
+    /// harmless, because its lock expires. For example, an owner may stop while the unit has only reserved a key there.
+    pub fn record_failure(&mut self, key: &Key, error: RequestError) -> Result<(), RequestError> {
+        if !matches!(self.phase, Phase::Retreating(_)) {
+            return Err(error);
+        }
+        self.held.remove(key);
+        Ok(())
+    }
+
     /// Ends a round. Fails if the unit has waited for too long.
     pub fn advance(&mut self, now_us: u64) -> Result<(), RequestError> {
         let refused_by = self.refused_by.take();
@@ -304,6 +314,15 @@ mod tests {
         assert_eq!(lock_set.requests(0), [(key, Action::End(LockId { unit: 100, node: NodeId(1) }))]);
         assert_eq!([(); 4].map(|()| round(&mut lock_set, ("", 0), 0).unwrap()), ["a", "a", "b", "ab"]);
         assert!(lock_set.is_ready());
+    }
+
+    #[test]
+    fn a_failed_release_does_not_end_a_unit() {
+        let (mut lock_set, key) = (declaring("a b c"), Key::new("c"));
+        assert!(lock_set.record_failure(&key, waited_too_long()).is_err());
+        assert_eq!(["", "b"].map(|busy| round(&mut lock_set, (busy, 1), 0).unwrap()), ["a", "bc"]);
+        assert_eq!(lock_set.record_failure(&key, waited_too_long()), Ok(()));
+        assert_eq!(lock_set.action_for(&key), None);
     }
 
     #[test]
