@@ -94,6 +94,19 @@ impl OpId {
         Self(id)
     }
 
+    /// Returns the ID of the command with this index in the bundle `self`. The IDs of one bundle differ only in that index.
+    pub(crate) fn of_command(self, index: usize) -> Self {
+        let mut random = [0; 10];
+        random[..2].copy_from_slice(&(index as u16).to_be_bytes());
+        random[2..].copy_from_slice(&mix64(hash64(&self.0)).to_be_bytes());
+        Self::new(self.wall_ms(), random)
+    }
+
+    /// Returns true if the two IDs are equal, or belong to commands of one bundle.
+    pub(crate) fn shares_bundle_with(self, other: Self) -> bool {
+        self.0[..6] == other.0[..6] && self.0[8..] == other.0[8..]
+    }
+
     /// Returns the ID's creation time in Unix milliseconds.
     pub fn wall_ms(&self) -> u64 {
         let mut ms = [0; 8];

@@ -3,6 +3,9 @@
 use super::id::Namespace;
 
 impl Namespace {
+    /// The namespace of stored replies and notes, which no client can select.
+    pub(crate) const RESERVED: Self = Self(u16::MAX);
+
     /// The number of namespaces. They are numbered from 0.
     pub const COUNT: u16 = 16;
 

@@ -270,7 +270,8 @@ struct Share {
 
 /// Estimates the memory of a message beyond its encoded size.
 fn decoded_bytes(message: &Message) -> usize {
-    MESSAGE_BYTES * if let Some(LevelBody::Writes(batch)) = message.level() { batch.writes.len() } else { 1 }
+    let batched = if let Some(LevelBody::Writes(batch)) = message.level() { batch.writes.len() } else { 1 };
+    MESSAGE_BYTES * batched.max(message.data_bodies().len())
 }
 
 impl<'a> Sorted<'a> {

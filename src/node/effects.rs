@@ -13,6 +13,7 @@ use crate::wire::control::{HandoverBody, HandoverMessage};
 use crate::wire::levels::{LevelBody, LevelMessage};
 use crate::wire::message::{Body, PeerMessage, Ticket};
 use crate::wire::shard_message::Message;
+use crate::wire::together::Together;
 use crate::wire::write_batch::{EncodedDelta, WriteBatch};
 
 /// A write looks for its peer's batch among this many of the latest messages.
@@ -109,7 +110,7 @@ impl Effects {
                 }
                 break;
             }
-            if matches!(send.message.body(), Some(Body::Replicate { .. })) && send.message.partition() == partition {
+            if send.message.partition() == partition && send.message.main_body().is_some_and(Body::is_write) {
                 return false;
             }
         }
@@ -117,6 +118,37 @@ impl Effects {
         batch.add(ticket, partition, delta);
         self.send_level(to, partition, LevelBody::Writes(batch));
         true
+    }
+
+    /// Sets the batch's messages aside, so that the next ones can travel together. [`Self::send_together`] takes them back.
+    pub fn set_aside(&mut self) -> Vec<Outgoing> {
+        std::mem::take(&mut self.sends)
+    }
+
+    /// Makes one message for each peer of the writes and acknowledgements of `partition` that were queued since the `earlier`
+    /// messages were set aside. It takes the place of its last part, so that it stays behind a reply that a replica must keep.
+    pub fn send_together(&mut self, earlier: Vec<Outgoing>, partition: Partition) {
+        let later = std::mem::replace(&mut self.sends, earlier);
+        let mut parts: Vec<(NodeId, usize, Vec<Body>)> = Vec::new();
+        for Outgoing { to, epoch, traffic, message } in later {
+            let mut singles = Vec::from_iter(message.singles().into_iter().map(Message::from));
+            singles.extend(singles.is_empty().then_some(message));
+            for message in singles {
+                let joins = |body: &Body| body.is_write() || matches!(body, Body::ReplicateAck { .. });
+                match message {
+                    Message::Data { message, .. } if message.partition == partition && joins(&message.body) => {
+                        let mut bodies = parts.extract_if(.., |part| part.0 == to).next().map(|it| it.2).unwrap_or_default();
+                        bodies.push(message.body);
+                        parts.push((to, self.sends.len(), bodies));
+                    }
+                    message => self.sends.push(Outgoing { to, epoch, traffic, message }),
+                }
+            }
+        }
+        for (to, at, bodies) in parts.into_iter().rev() {
+            let (epoch, message) = (self.epoch, Together::message(partition, bodies));
+            self.sends.insert(at, Outgoing { to, epoch, traffic: Traffic::Foreground, message });
+        }
     }
 
     pub fn send_handover(&mut self, to: NodeId, partition: Partition, ticket: Ticket, body: HandoverBody) {

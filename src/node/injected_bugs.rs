@@ -268,7 +268,7 @@ injected_bugs! {
     ExceptionsAcknowledged = 191, "exceptions_acknowledged": "a shared acknowledgement covers only writes with nothing to report";
     SentRoundsJoined = 187, "sent_rounds_joined": "a request uses only a question that was sent after its arrival";
     RemovalsOvertakeCopies = 613, "removals_overtake_copies":
-        "a script sends the removal of moved data only after the copy has met its level";
+        "the removal of moved data travels in one message with its copy";
     RollbacksKeepDots = 132, "rollbacks_keep_dots": "a bundle that is rolled back leaves no dot";
     OwnersNotProbed = 133, "owners_not_probed": "a bundle goes only to an owner that was just heard";
     ZoneVouchersUncompared = 238, "zone_vouchers_uncompared": "a first owner has all writes for which its client's zone vouches";

@@ -33,7 +33,7 @@ use crate::wire::codec;
 use crate::wire::serial::Place;
 
 /// The namespace of stored replies and removal notes. No client can name it, and no scan lists it.
-pub(crate) const REPLIES: Namespace = Namespace(u16::MAX);
+pub(crate) const REPLIES: Namespace = Namespace::RESERVED;
 
 /// A reply is stored if it exceeds the limit for values by at most this much, so that a retried pop always gets its
 /// element. The retry of a write with a larger reply is recognized, but reports an unknown outcome.

@@ -1,7 +1,8 @@
-//! Tells the driver of a script which pops the script's bundle has run, in case the bundle's reply is lost.
+//! Tells the driver of a script which data the script's bundle has taken, in case the bundle's verdict is lost.
 //!
 //! The driver knows the pops of a transaction, but a script computes its commands at the owner. That owner therefore stores a list
-//! of them under the bundle's operation ID, beside the stored replies, and sends it ahead of the bundle's writes.
+//! of them under the bundle's operation ID, beside the stored replies, and sends it with the bundle's writes. If a transaction
+//! writes after a read, the owner stores its reply in the same way.
 
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +29,11 @@ impl ScriptPop {
     pub fn decode_list(value: &[u8]) -> Option<Vec<Self>> {
         codec::decode(value, codec::MESSAGE_BYTES_MAX).ok()
     }
+}
+
+/// Returns the expiring string that holds the reply of the bundle `op_id`, whose first key is `key`.
+pub(crate) fn verdict_key(key: &Key, op_id: OpId) -> Key {
+    reserved_key(slot(&key.bytes), &[b"pops", &op_id.0, b"said"])
 }
 
 #[cfg(test)]

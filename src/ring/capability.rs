@@ -98,6 +98,7 @@ capabilities! {
     WHOLE_EFFECTS_VERSION {
         SupersededIncrements: "The retry of an increment supersedes an earlier attempt in another TTL generation.",
         BundledPops: "A bundle can pop, and its driver recovers the elements if the outcome is unknown.",
+        WholeBundles: "A bundle's writes travel in one message, so a bundle can move data and run any commands of a transaction.",
     }
 }
 

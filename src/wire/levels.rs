@@ -11,6 +11,7 @@ use super::forwarding::Forwarding;
 use super::message::{Body, Ticket};
 use super::sequence;
 use super::serial::SerialBody;
+use super::together::Together;
 use super::write_batch::{SharedAck, WriteBatch};
 use super::zone::ZoneBody;
 use crate::data::clock::Stamp;
@@ -103,6 +104,8 @@ pub(crate) enum LevelBody {
         ticket: Ticket,
         body: FeedBody,
     },
+    /// Needs cluster version 10.
+    Together(Together),
 }
 
 /// A write that must not run on a confirmed copy if another owner has applied it.

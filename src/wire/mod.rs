@@ -41,6 +41,7 @@ pub(crate) mod serial;
 pub(crate) mod shard_message;
 pub(crate) mod snapshot;
 pub mod status;
+pub(crate) mod together;
 pub(crate) mod trace;
 pub(crate) mod transit;
 pub(crate) mod unit;

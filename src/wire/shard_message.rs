@@ -10,7 +10,7 @@ use super::levels::{LevelBody, LevelMessage, ProbeReply};
 use super::message::{Body, PeerMessage, Refusal, Ticket};
 use super::serial::SerialBody;
 use super::snapshot::SnapshotBody;
-use crate::data::id::Partition;
+use crate::data::id::{Namespace, Partition};
 use crate::data::op::{Request, Response};
 
 /// A message between two shards. Its own encoding is never sent; the simulator hashes it.
@@ -163,7 +163,12 @@ impl Message {
     pub fn grows(&self) -> bool {
         match self {
             Self::Data { message, .. } => message.body.grows(),
-            Self::Level(_) => self.forwarded().is_some_and(|request| request.op.asks_for_room()),
+            Self::Level(_) => {
+                // The pops of a bundle must be able to free space, so its replica drops only their stored replies and notes.
+                let is_reserved = |body: &Body| matches!(body, Body::Replicate { delta, .. } if delta.key.namespace == Namespace::RESERVED);
+                self.data_bodies().iter().any(|body| body.grows() && !is_reserved(body))
+                    || self.forwarded().is_some_and(|request| request.op.asks_for_room())
+            }
             Self::Handover(message) => {
                 matches!(message.body, HandoverBody::Snapshot(SnapshotBody::Chunk(_)) | HandoverBody::DifferingRows(_))
             }
@@ -181,6 +186,7 @@ impl Message {
             LevelBody::Writes(batch) => {
                 Some(LevelMessage { partition, body: LevelBody::Acknowledged(batch.refused(refusal)) }.into())
             }
+            LevelBody::Together(together) => together.refused(partition, name, &refusal),
             LevelBody::Round { probe, .. } => {
                 let reply = ProbeReply { round: probe.round, lanes: 0, contexts: Default::default() };
                 Some(LevelMessage { partition, body: LevelBody::RoundReply { reply, known: Vec::new() } }.into())
@@ -208,7 +214,20 @@ impl Message {
 
     /// Removes the increments from a message that is too large with them. Returns false if it has none.
     pub fn drop_increments(&mut self) -> bool {
-        if let Self::Data { increments, .. } = self { increments.take().is_some() } else { false }
+        self.increments_mut().and_then(Option::take).is_some()
+    }
+
+    /// Returns the place for the increments that accompany the message, if it has one.
+    #[inline]
+    pub fn increments_mut(&mut self) -> Option<&mut Option<Increments>> {
+        match self {
+            Self::Data { increments, .. } => Some(increments),
+            Self::Level(message) => match &mut message.body {
+                LevelBody::Together(together) => Some(&mut together.increments),
+                _ => None,
+            },
+            Self::Handover(_) => None,
+        }
     }
 
     /// Replaces a reply by the error that it exceeds `bytes_max`. Returns false for a message without such a substitute.

@@ -116,6 +116,10 @@ impl Message {
                 let bodies = ack.tickets().map(|ticket| Body::ReplicateAck { ticket, result: ack.result.clone() });
                 bodies.map(|body| PeerMessage { partition: self.partition(), body }).collect()
             }
+            Some(LevelBody::Together(together)) => {
+                let single = |body: &Body| PeerMessage { partition: self.partition(), body: body.clone() };
+                together.bodies.iter().map(single).collect()
+            }
             _ => Vec::new(),
         }
     }

@@ -44,6 +44,8 @@ pub(super) enum Venue {
     /// The driver holds the declared keys until it has published the script's messages, which keeps those in order.
     LaneUnderLocks,
     Thread,
+    /// The call lists commands in place of a script (`unit::one_step`). It needs cluster version 10.
+    Commands,
 }
 
 /// A script and the slot of its keys. A script that is too long for one queue may still be short for all others.

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use super::Handle;
 use crate::data::op::{Key, Op, Response};
 use crate::host::locks::lock_anyway as lock;
-use crate::node::coordinator::unit::bundle::{Interpreter, Wave};
+use crate::node::coordinator::unit::bundle::{Destination, Interpreter, Output};
+use crate::node::coordinator::unit::trial::Halt;
 use crate::wire::bundle::Decline;
 
 /// The interpreter of one lane. An empty slot declines every script.
@@ -26,8 +27,8 @@ impl Interpreter for InterpreterSlot {
         call: &Bytes,
         declared: &[Key],
         wall_ms: u64,
-        request: &mut dyn FnMut(Key, Op, Wave) -> Option<Response>,
-    ) -> Result<Bytes, Decline> {
+        request: &mut dyn FnMut(Key, Op, Destination) -> Option<Response>,
+    ) -> Result<Output, Halt> {
         lock(&self.0).as_ref().ok_or(Decline::NotNow)?.run(call, declared, wall_ms, request)
     }
 }

@@ -19,7 +19,6 @@ use crate::data::op::{Key, Request, Response};
 use crate::host::clock;
 use crate::host::reply::ReplyTo;
 use crate::host::telemetry::{BatchHistory, BatchTime, Phases, Span, SpanKind, Telemetry, op_name};
-use crate::node::coordinator::unit::trial::derived;
 use crate::node::effects::{Effects, Outgoing};
 use crate::node::event::{ClientRequest, Received};
 use crate::node::io::RequestTicket;
@@ -92,7 +91,7 @@ fn bundled_ids(request: &Request) -> Vec<OpId> {
     let (Some(Action::Bundle(bundle)), Some(op_id)) = (action.as_deref(), request.op_id) else { return Vec::new() };
     match &bundle.work {
         Work::Commands(commands) => commands.iter().filter_map(|command| command.op_id).collect(),
-        Work::Script { .. } => (0..COMMANDS_MAX).map(|index| derived(op_id, index)).collect(),
+        Work::Script { .. } => (0..COMMANDS_MAX).map(|index| op_id.of_command(index)).collect(),
     }
 }
 
@@ -182,7 +181,7 @@ impl Observer {
         if let Some(request) = asked.forwarded {
             return self.coordinate(origin, span, (request, asked.is_serial), batch_us, out);
         }
-        if let Some(Body::Replicate { role: Role::StandInFor(owner), .. }) = message.body() {
+        if let Some(Body::Replicate { role: Role::StandInFor(owner), .. }) = message.main_body() {
             span.set("tidewater.hint_for", self.telemetry.view().name_of(*owner));
         }
         self.serve(

@@ -178,7 +178,7 @@ fn open_frame<'a>(
             return Some(frame);
         }
         if matches!(frame.batch.messages.first(), Some(Message::Level(_)))
-            || matches!(message.level(), Some(LevelBody::Round { .. } | LevelBody::Writes(_)))
+            || matches!(message.level(), Some(LevelBody::Round { .. } | LevelBody::Writes(_) | LevelBody::Together(_)))
         {
             break;
         }
@@ -232,6 +232,15 @@ pub(super) fn encoded_size(message: &Message) -> usize {
     match message.level() {
         Some(LevelBody::Writes(batch)) => return batch.writes.iter().map(|write| 64 + write.delta.bytes()).sum(),
         Some(LevelBody::Acknowledged(_)) => return 64,
+        Some(LevelBody::Together(together)) => {
+            let size = |body: &Body| match body {
+                Body::Replicate { delta, .. } => 64 + delta.bytes(),
+                Body::ReplicateAck { .. } => 64,
+                _ => 1024,
+            };
+            let increments = together.increments.iter().flat_map(|list| list.iter()).map(|increment| increment.bytes());
+            return together.bodies.iter().map(size).chain(increments).sum();
+        }
         Some(LevelBody::Feed { body: FeedBody::Answer(feed::Answer::Page { keys, .. }), .. }) => {
             return keys.iter().fold(128, |sum, key| sum + 4 + key.len());
         }

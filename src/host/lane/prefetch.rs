@@ -20,6 +20,8 @@ use crate::node::event::{Event, News, OwnPage, Received};
 use crate::node::replica::Overlay;
 use crate::node::shard::Shard;
 use crate::storage::{Extent, Storage, StoreError};
+use crate::wire::levels::LevelBody;
+use crate::wire::together::Together;
 use crate::wire::message::Body;
 use crate::wire::serial::{SerialBody, Task};
 use crate::wire::shard_message::Message;
@@ -118,6 +120,16 @@ impl Lane {
     /// Like [`Lane::find_miss`], for a peer's message.
     #[inline]
     pub(super) fn find_message_miss(&mut self, message: &Message) -> Option<Miss> {
+        if let Some(LevelBody::Together(Together { bodies, .. })) = message.level() {
+            let misses = bodies.iter().filter_map(|body| {
+                let Body::Replicate { delta, .. } = body else { return None };
+                self.find_miss(Some(&delta.key), |shard| shard.replica().message_extents(body))
+            });
+            return misses.reduce(|mut all, miss| {
+                all.extents.extend(miss.extents);
+                all
+            });
+        }
         let Message::Data { message: data, .. } = message else {
             // The step of a serial unit must not wait, because the unit blocks its partition.
             let request = match message.serial().and_then(SerialBody::forwarded) {

@@ -20,7 +20,7 @@ use crate::wire::shard_message::Message;
 /// The stream of large replies. Its queue limits how many large reads a lane admits.
 pub(super) const LARGE_CLASS: Class = Class::Transfer;
 
-/// Later writes may overtake a write above this size. No bundle has one, so the removal in a move never overtakes its copy.
+/// Later writes may overtake a write above this size. Bundles build on each other, and their commands write no more than this.
 const LARGE_WRITE_BYTES: usize = bundle::BYTES_MAX;
 
 /// The streams of one batch's messages.
@@ -72,7 +72,7 @@ impl Streams {
 }
 
 fn is_write(message: &Message) -> bool {
-    matches!(message.body(), Some(Body::Replicate { .. } | Body::Repair { .. }))
+    matches!(message.main_body(), Some(Body::Replicate { .. } | Body::Repair { .. }))
         || matches!(message.level(), Some(LevelBody::Writes(_)))
 }
 

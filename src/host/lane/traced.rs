@@ -47,6 +47,7 @@ impl<'a> Asked<'a> {
             Message::Data { message, .. } => &message.body,
             Message::Level(message) => match &message.body {
                 LevelBody::DecidedRead(body) => body,
+                LevelBody::Together(together) => together.bodies.last()?,
                 LevelBody::Round { probe, .. } => {
                     return Some(Self {
                         probed: &probe.digests,
@@ -100,7 +101,7 @@ pub(super) enum Outcome<'a> {
 impl<'a> Outcome<'a> {
     /// Returns the ticket and outcome if `message` is the reply to an [`Asked`] message.
     pub fn of(message: &'a Message) -> Option<(Ticket, Self)> {
-        if let Message::Level(message) = message {
+        if let (Message::Level(message), None) = (message, message.main_body()) {
             return Some(match &message.body {
                 LevelBody::RoundReply { reply, .. } => (reply.round, Self::Read { rows: "contexts compared" }),
                 LevelBody::ForwardReply { ticket, response, .. } => (*ticket, Self::Response(response)),
@@ -117,7 +118,7 @@ impl<'a> Outcome<'a> {
                 _ => return None,
             });
         }
-        Some(match message.body()? {
+        Some(match message.main_body()? {
             Body::ForwardReply { ticket, response } => (*ticket, Self::Response(response)),
             Body::ReplicateAck { ticket, result: Ok(kept) } => (*ticket, Self::Stored { fsynced: kept.fsynced }),
             Body::ReadReply { ticket, result: Ok(reading) } => {

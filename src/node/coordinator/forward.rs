@@ -13,12 +13,10 @@ use super::{Coordinator, RequestContext, expiry, push_answer};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::id::{NodeId, Partition, mix64};
 use crate::data::op::{Outcome, Request, RequestError, Response};
-use crate::data::path::Component;
 use crate::data::rerun::Rerun;
 use crate::data::terms::Proof;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replies::{id_reused, reply_lost};
-use crate::node::types::needs::Handling;
 use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::levels::LevelBody;
@@ -46,7 +44,7 @@ impl Coordinator {
         cx: &mut RequestContext,
         running: &InFlightRequest,
         tried: &NodeSet,
-    ) -> Result<Option<NodeId>, StoreError> {
+    ) -> Option<NodeId> {
         let me = cx.options.me;
         let place = cx.view.coordinators(running.partition).position(|owner| owner == me);
         let node = if let Some(lock_id) = running.lock_id() {
@@ -65,7 +63,7 @@ impl Coordinator {
         } else {
             // A client that repeats its write here has already waited for the first owner.
             let is_repeated = running.earlier == Earlier::Possible && !running.request.alike;
-            match running.affinity(cx)? {
+            match running.affinity(cx) {
                 Affinity::None if place.is_some() => None,
                 Affinity::Preferred if place.is_some() && (is_repeated || self.expects_lower_level(cx, running)) => {
                     None
@@ -75,7 +73,7 @@ impl Coordinator {
             }
         };
         let node = node.filter(|node| *node != me);
-        Ok(node.or_else(|| self.other_coordinator(cx, running, tried)))
+        node.or_else(|| self.other_coordinator(cx, running, tried))
     }
 
     /// Returns the next node of the key's circle to try, if this node may not coordinate the request itself.
@@ -189,7 +187,7 @@ impl Coordinator {
         if is_hurried && !is_outsider(cx, running.partition) {
             return self.begin(cx, running);
         }
-        match self.route(cx, &running, &tried)? {
+        match self.route(cx, &running, &tried) {
             Some(next) => self.forward(cx, running, next, tried),
             None => self.begin(cx, running),
         }
@@ -345,22 +343,17 @@ impl Coordinator {
 }
 
 impl InFlightRequest {
-    pub(super) fn affinity(&self, cx: &mut RequestContext) -> Result<Affinity, StoreError> {
-        let knows_ttl = cx.view.is_owner(self.partition, cx.options.me) && !cx.replica.is_replaying(self.partition);
-        Ok(
-            if self.unit.action.is_some()
-                || self.prefers_first_owner(cx)
-                // No other owner could repeat an unanswered `PFADD`, so it must not leave a first owner that is only slow.
-                || self.is_ordered_write(cx) && self.operation().rerun() == Rerun::Irreversible
-                || knows_ttl && adds_to_key_with_ttl(cx, self)?
-            {
-                Affinity::Required
-            } else if self.is_ordered_write(cx) {
-                Affinity::Preferred
-            } else {
-                Affinity::None
-            },
-        )
+    pub(super) fn affinity(&self, cx: &RequestContext) -> Affinity {
+        let is_ordered = self.is_ordered_write(cx);
+        // No other owner could repeat an unanswered `PFADD`, so it must not leave a first owner that is only slow.
+        let runs_once = is_ordered && self.operation().rerun() == Rerun::Irreversible;
+        if self.unit.action.is_some() || self.prefers_first_owner(cx) || runs_once {
+            Affinity::Required
+        } else if is_ordered {
+            Affinity::Preferred
+        } else {
+            Affinity::None
+        }
     }
 
     /// Returns true if the request goes to the key's first reachable owner, even from another owner.
@@ -418,22 +411,4 @@ pub(super) fn reads_one_replica(running: &InFlightRequest) -> bool {
         && running.request.consistency.read == Level::Count(1)
         && running.bounded.is_none()
         && running.unit.action.is_none()
-}
-
-/// Returns true if the request adds to a key for which this owner stores a TTL, expired or not.
-///
-/// Such a request may re-create an expired key with a new expiry. The client that re-creates the key must also be the
-/// one whose reply shows an empty key (`docs/design/ttl.md`). These additions therefore go to the first reachable
-/// owner, which already coordinates every TTL change. `LocalQuorum` is exempt: it must not wait for another zone.
-/// So is an increment of a live number that has its TTL from `SET`, because every owner of that number knows the TTL.
-fn adds_to_key_with_ttl(cx: &mut RequestContext, running: &InFlightRequest) -> Result<bool, StoreError> {
-    let Request { key, consistency, .. } = &running.request;
-    Ok(running.needs.is_relocatable()
-        && !running.needs.replaces()
-        && consistency.write != Level::LocalQuorum
-        && cx.options.planted != InjectedBug::GenerationsUnordered
-        && cx.replica.state(cx.overlay, running.partition)?.ends
-        && cx.replica.mask(cx.overlay, key)?.has_any(&[Component::Deadline])
-        && !(running.needs.handling == Handling::Increments
-            && cx.replica.has_unchanged_ttl(cx.overlay, cx.now, key)?))
 }

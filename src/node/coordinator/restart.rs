@@ -37,6 +37,8 @@ pub(super) enum Restart {
     TreatAsRetry,
     /// An increment found that the local value is not a number, but another replica may hold a newer value.
     RecheckNumber,
+    /// An addition would start a key anew after its expiry, but another owner may know that the TTL was extended.
+    DoubtExpiry,
     /// An owner with a matching digest may know of a removal that no other reply shows, so its reply must not count. Either
     /// it did not send its rows and causal context when asked again, or the local replica has received an entry since.
     DigestsInsufficient,
@@ -108,6 +110,7 @@ impl Coordinator {
                 running.request.fresh = false;
                 running.confirmation.renew();
             }
+            Restart::DoubtExpiry => running.probe.doubts_copy = true,
             Restart::RecheckNumber => running.probe.numeric_recheck = true,
         }
         if !running.spans_phases() {

@@ -87,14 +87,14 @@ fn hashes(running: &InFlightRequest) -> impl Iterator<Item = u64> {
 }
 
 /// Returns true if the request needs its key's first owner, and belongs to no unit that has its lock already.
-fn seeks_first_owner(cx: &mut RequestContext, running: &InFlightRequest) -> Result<bool, StoreError> {
-    Ok(match running.bundle() {
+fn seeks_first_owner(cx: &RequestContext, running: &InFlightRequest) -> bool {
+    match running.bundle() {
         _ if running.unit.has_started || running.unit.part != Part::None => false,
         _ if !cx.view.is_owner(running.partition, cx.options.me) => false,
         Some(bundle) => matches!(bundle.turn, Turn::Free { .. }),
         None if running.unit.action.is_some() => running.lock_id().is_none(),
-        None => !running.needs.is_read() && running.affinity(cx)? != Affinity::None,
-    })
+        None => !running.needs.is_read() && running.affinity(cx) != Affinity::None,
+    }
 }
 
 /// Returns true if this node comes later in its own order of coordinators than in that of the request's sender.
@@ -227,12 +227,12 @@ impl Coordinator {
         let orders_differ = is_overrated(cx, &running);
         if now_us >= all.ends_us && !orders_differ
             || cx.options.planted == InjectedBug::SuccessorsStartAtOnce
-            || !seeks_first_owner(cx, &running)?
+            || !seeks_first_owner(cx, &running)
         {
             return Ok(Some(running));
         }
         let (partition, mut order) = (running.partition, running.owners_in_order(cx));
-        let affinity = running.affinity(cx)?;
+        let affinity = running.affinity(cx);
         order.retain(|node| !self.skips(cx, &running, affinity, *node));
         // A sender that knows the order has a reason for skipping the successor, and a plain write must not wait for that to end.
         let may_return = affinity == Affinity::Required || !running.is_forwarded();
@@ -257,7 +257,7 @@ impl Coordinator {
             self.finish(cx, running, Err(passed_on()))?;
         } else if has_successor
             && !running.attempt.has_begun()
-            && let Some(to) = self.route(cx, &running, &NodeSet::default())?
+            && let Some(to) = self.route(cx, &running, &NodeSet::default())
         {
             // The order has changed while the request waited here. One that an owner has refused must not go there again.
             running.confirmation = Confirmation::Unasked;

@@ -25,7 +25,7 @@ pub(super) enum Timing {
 /// Returns `None` unless the message expects an answer on behalf of a request.
 #[inline]
 pub(super) fn as_question(message: &Message) -> Option<Timing> {
-    match (message.body(), message.level()) {
+    match (message.main_body(), message.level()) {
         (Some(body), _) if probe::is_probe(body) => None,
         (Some(Body::Replicate { role: Role::OwnerOfHint, .. }), _) => None,
         (Some(Body::Read { ticket, .. } | Body::Replicate { ticket, sync: false, .. }), _) => {
@@ -48,7 +48,7 @@ pub(super) fn as_question(message: &Message) -> Option<Timing> {
 /// for each message that it cannot send.
 #[inline]
 pub(super) fn as_answer(message: &Message) -> Option<Timing> {
-    match (message.body(), message.level()) {
+    match (message.main_body(), message.level()) {
         (Some(Body::ReplicateAck { ticket, result: Ok(_) }), _) if ticket & SHARD_TICKET == 0 => {
             Some(Timing::Prompt(*ticket))
         }

@@ -93,14 +93,7 @@ impl Parked {
 /// Returns true if a message belongs to a plain request, and says nothing about what this node's disk has fsynced.
 fn is_plain(Outgoing { traffic, message, .. }: &Outgoing) -> bool {
     let is_plain = match message {
-        Message::Data { message, .. } => match &message.body {
-            Body::Replicate { role, .. } => *role != Role::OwnerOfHint,
-            Body::ReplicateAck { result, .. } => !result.as_ref().is_ok_and(|kept| kept.fsynced),
-            Body::ForwardReply { response, .. } => !lists_fsync(response),
-            Body::Read { .. } | Body::ReadReply { .. } | Body::Forward { .. } | Body::Repair { .. } => true,
-            Body::AskTallied { .. } | Body::Tallied { .. } | Body::Scan { .. } | Body::ScanReply { .. } => true,
-            _ => false,
-        },
+        Message::Data { message, .. } => is_plain_body(&message.body),
         Message::Level(message) => match &message.body {
             LevelBody::Serial(body) => body.is_forward(),
             LevelBody::ForwardReply { response, .. } => !lists_fsync(response),
@@ -112,11 +105,23 @@ fn is_plain(Outgoing { traffic, message, .. }: &Outgoing) -> bool {
             LevelBody::AskContext { .. } | LevelBody::Context { .. } => true,
             LevelBody::VouchedForward { .. } | LevelBody::EarlyReply(_) | LevelBody::Zone { .. } => true,
             LevelBody::Writes(_) | LevelBody::Acknowledged(_) => true,
+            LevelBody::Together(together) => together.bodies.iter().all(is_plain_body),
             LevelBody::Flush { news, .. } => matches!(news, FlushNews::Pause(_) | FlushNews::Busy | FlushNews::Drained),
         },
         Message::Handover(_) => false,
     };
     is_plain && *traffic == Traffic::Foreground
+}
+
+fn is_plain_body(body: &Body) -> bool {
+    match body {
+        Body::Replicate { role, .. } => *role != Role::OwnerOfHint,
+        Body::ReplicateAck { result, .. } => !result.as_ref().is_ok_and(|kept| kept.fsynced),
+        Body::ForwardReply { response, .. } => !lists_fsync(response),
+        Body::Read { .. } | Body::ReadReply { .. } | Body::Forward { .. } | Body::Repair { .. } => true,
+        Body::AskTallied { .. } | Body::Tallied { .. } | Body::Scan { .. } | Body::ScanReply { .. } => true,
+        _ => false,
+    }
 }
 
 /// Returns true if a reply reports a durable write, or a serial position.

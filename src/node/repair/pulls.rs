@@ -79,6 +79,16 @@ impl Repair {
         Ok(())
     }
 
+    /// Pulls from an owner whose answer to a request has shown dots that this replica lacks. Its last report may predate those.
+    pub fn pull_now(&mut self, cx: &mut ShardContext, partition: Partition, from: NodeId) -> Result<(), StoreError> {
+        if !cx.view.is_holder(partition, cx.options.me) {
+            return Ok(());
+        }
+        self.anti_entropy.withdraw_report(from, partition);
+        self.anti_entropy.queue_pull(partition, from);
+        self.pull_next(cx)
+    }
+
     /// Sends queued log pulls until the concurrency limit is reached.
     pub fn pull_next(&mut self, cx: &mut ShardContext) -> Result<(), StoreError> {
         while let Some((partition, from)) = self.anti_entropy.next_pull(cx.now.mono_us) {

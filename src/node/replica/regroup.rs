@@ -73,16 +73,6 @@ impl Replica {
         Ok(if let Some(Row::Register(value)) = row { ExpiryCopy::of(&value) } else { None })
     }
 
-    /// Returns true if the key holds a live string whose TTL no command has changed since its `SET`.
-    pub(crate) fn has_unchanged_ttl(&mut self, overlay: &Overlay, now: Now, key: &Key) -> Result<bool, StoreError> {
-        let prefix = key_prefix(self.partition_of(key), key);
-        let Some(own) = self.own_expiry(overlay, &prefix)?.filter(|own| own.at_ms > now.wall_ms) else {
-            return Ok(false);
-        };
-        let row = self.fetch_row(overlay, &expiry_key(&prefix, own.generation))?;
-        Ok(row.as_ref().and_then(Row::stamp).is_none_or(|stamp| stamp.hlc == ExpiryCopy::TIME))
-    }
-
     /// Notes the entries that need an expiry row in a row that is being written. A bounded probe always finds a string's value.
     pub(super) fn note_entries(
         &mut self,

@@ -121,7 +121,7 @@ impl Shard {
             || partition.0 >= self.view.layout.partitions
             || self.fences.refuses(&self.view, from);
         // A node that has lost its disk stores writes before it learns the cluster version, and a fenced sender is told so.
-        if is_unwanted && !matches!(body, LevelBody::Writes(_)) {
+        if is_unwanted && !matches!(body, LevelBody::Writes(_) | LevelBody::Together(_)) {
             if let LevelBody::Flush { id, news } = body
                 && !self.view.has(Capability::Terms)
             {
@@ -157,6 +157,7 @@ impl Shard {
                 });
             }
             LevelBody::Writes(batch) => return self.handle_writes(now, (from, partition), batch, overlay, out),
+            LevelBody::Together(together) => return self.handle_together(now, (from, partition), together, overlay, out),
             LevelBody::Acknowledged(ack) => {
                 for ticket in ack.tickets() {
                     let unshared = &mut self.replica.unshared;

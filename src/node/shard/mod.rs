@@ -5,7 +5,7 @@
 //!
 //! | Submodule | Job |
 //! |---|---|
-//! | `dispatch`, `write_batches` | handle messages from peers |
+//! | `dispatch`, `write_batches`, `together` | handle messages from peers |
 //! | `levels`, `serial` | pass on the requests and messages of the levels that do not just count replicas |
 //! | `undecided` | delays the messages and scans that must not miss an undecided serial write |
 //! | `flushes` | runs the requests of flushes, and those that they have held back |
@@ -33,6 +33,7 @@ mod scans;
 mod serial;
 mod status;
 mod steps;
+mod together;
 mod undecided;
 mod view;
 mod write_batches;
@@ -359,6 +360,10 @@ impl Shard {
         }
         let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
         coordinator.handle_deadlines(&mut cx)?;
+        for (partition, from) in self.coordinator.take_pulls() {
+            let (Background { repair, .. }, cx) = &mut self.split_background(now, overlay, out);
+            repair.pull_now(cx, partition, from)?;
+        }
         if self.serial.due_us() <= now.mono_us {
             self.with_serial(now, overlay, out, Serial::handle_timeout)?;
         }

@@ -43,6 +43,7 @@ impl Shard {
                     matches!(level.body, LevelBody::DecidedRead(_) | LevelBody::Serial(_))
                         && !message.is_forward()
                         && message.response().is_none()
+                        || message.data_bodies().iter().any(|body| matches!(body, Body::Repair { .. }))
                 }
                 Message::Handover(_) => true,
             }

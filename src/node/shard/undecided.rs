@@ -40,7 +40,7 @@ struct Held {
 }
 
 enum HeldInput {
-    Message { from: NodeId, epoch: u64, body: Box<Body> },
+    Message { from: NodeId, epoch: u64, bodies: Vec<Body> },
     Scan { ticket: RequestTicket, scan: ScanRequest },
 }
 
@@ -132,13 +132,33 @@ impl Shard {
             return Some(message);
         };
         let PeerMessage { partition, body } = *message;
-        let (bytes, since_us) = (payload_bytes(&body), now.mono_us);
+        self.hold_messages(now, (from, partition), position, vec![body]);
+        None
+    }
+
+    /// Like [`Self::pass_message`], for the writes of a bundle. All of them wait if one must.
+    pub(super) fn pass_together(
+        &mut self,
+        now: Now,
+        (from, partition): (NodeId, Partition),
+        bodies: Vec<Body>,
+    ) -> Option<Vec<Body>> {
+        if self.serial.is_idle() || partition.0 >= self.view.layout.partitions {
+            return Some(bodies);
+        }
+        let positions = bodies.iter().filter_map(|body| self.await_position(now, partition, subject(body)?));
+        let Some(position) = positions.max() else { return Some(bodies) };
+        self.hold_messages(now, (from, partition), position, bodies);
+        None
+    }
+
+    fn hold_messages(&mut self, now: Now, (from, partition): (NodeId, Partition), position: u64, bodies: Vec<Body>) {
+        let (bytes, since_us) = (bodies.iter().map(payload_bytes).sum::<usize>(), now.mono_us);
         self.stats.add("serial_decisions_awaited_total", 1);
         if self.held.inputs.len() < HELD_MAX && self.held.bytes + bytes <= HELD_BYTES_MAX {
-            let input = HeldInput::Message { from, epoch: self.view.epoch(), body: Box::new(body) };
+            let input = HeldInput::Message { from, epoch: self.view.epoch(), bodies };
             self.held.push(Held { input, partition, position, since_us, until_us: since_us + HELD_US_MAX, bytes });
         }
-        None
     }
 
     /// Returns a client's scan if it can start at once. Otherwise keeps it for at most half of its time.
@@ -172,8 +192,11 @@ impl Shard {
             serial.is_undecided(replica, partition, Some(key), position)
         });
         for held in std::mem::take(&mut self.held).inputs {
-            let key = if let HeldInput::Message { body, .. } = &held.input { subject(body).flatten() } else { None };
-            let is_undecided = self.serial.is_undecided(&self.replica, held.partition, key, held.position);
+            let awaits = |key| self.serial.is_undecided(&self.replica, held.partition, key, held.position);
+            let is_undecided = match &held.input {
+                HeldInput::Message { bodies, .. } => bodies.iter().filter_map(subject).any(awaits),
+                HeldInput::Scan { .. } => awaits(None),
+            };
             if is_undecided && now.mono_us < held.until_us {
                 self.held.push(held);
                 continue;
@@ -183,8 +206,8 @@ impl Shard {
                 HeldInput::Message { from, epoch, .. }
                     if is_undecided || epoch != self.view.epoch() || self.fences.refuses(&self.view, from) => {}
                 HeldInput::Message { .. } if self.replica.is_replaying(held.partition) => {}
-                HeldInput::Message { from, body, .. } => {
-                    self.dispatch(now, from, held.partition, *body, overlay, out)?
+                HeldInput::Message { from, bodies, .. } => {
+                    bodies.into_iter().try_for_each(|body| self.dispatch(now, from, held.partition, body, overlay, out))?
                 }
                 HeldInput::Scan { ticket, scan } => {
                     let timeout_us = scan.timeout_us.saturating_sub(now.mono_us - held.since_us);

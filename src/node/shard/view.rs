@@ -125,7 +125,7 @@ impl Shard {
     pub(crate) fn admits(&self, from: NodeId, epoch: u64, message: &Message) -> bool {
         let is_reply = matches!(message.level(), Some(LevelBody::Acknowledged(_)))
             || matches!(
-                message.body(),
+                message.main_body(),
                 Some(
                     Body::ReplicateAck { .. }
                         | Body::ReadReply { .. }

@@ -1,6 +1,7 @@
 //! A script or transaction runs as one request at its owner, or leaves no trace. Stamps order the transactions on several slots.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
@@ -9,7 +10,8 @@ use crate::data::consistency::{Consistency, Level};
 use crate::data::id::{OpId, Partition};
 use crate::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, RequestError, Response, SetExpiry};
 use crate::data::terms::Terms;
-use crate::node::coordinator::unit::bundle::{Interpreter, Wave};
+use crate::node::coordinator::unit::bundle::{Destination, Interpreter, Output};
+use crate::node::coordinator::unit::trial::Halt;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{RequestTicket, ShardOptions};
 use crate::ring::layout::Layout;
@@ -47,11 +49,28 @@ impl Interpreter for Fixed {
         _: &Bytes,
         _: &[Key],
         _: u64,
-        request: &mut dyn FnMut(Key, Op, Wave) -> Option<Response>,
-    ) -> Result<Bytes, Decline> {
-        let wave = |op: &Op| if matches!(op, Op::SetRemove { .. }) { Wave::Second } else { Wave::First };
-        self.0.iter().for_each(|(key, op)| drop(request(Key::new(*key), op.clone(), wave(op))));
-        Ok(Bytes::new())
+        request: &mut dyn FnMut(Key, Op, Destination) -> Option<Response>,
+    ) -> Result<Output, Halt> {
+        let to = |op: &Op| if matches!(op, Op::SetRemove { .. }) { Destination::OtherKey } else { Destination::Reply };
+        self.0.iter().for_each(|(key, op)| drop(request(Key::new(*key), op.clone(), to(op))));
+        Ok(Output { reply: "reply".into(), must_be_kept: self.0.iter().any(|(_, op)| op.is_read()) })
+    }
+}
+
+/// A script that runs out of time this often, and then ends.
+struct Stalling(AtomicUsize);
+
+impl Interpreter for Stalling {
+    fn run(
+        &self,
+        _: &Bytes,
+        _: &[Key],
+        _: u64,
+        request: &mut dyn FnMut(Key, Op, Destination) -> Option<Response>,
+    ) -> Result<Output, Halt> {
+        request(Key::new("k"), append(), Destination::Reply);
+        let stalls = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok();
+        if stalls { Err(Halt::OutOfTime) } else { Ok(Output { reply: Bytes::new(), must_be_kept: false }) }
     }
 }
 
@@ -110,7 +129,11 @@ impl Cluster {
     }
 
     fn send_script_from(&mut self, driver: usize, requests: Vec<(&'static str, Op)>) -> RequestTicket {
-        self.nodes[0].1.set_interpreter(Arc::new(Fixed(requests)));
+        self.send_interpreted(driver, Arc::new(Fixed(requests)))
+    }
+
+    fn send_interpreted(&mut self, driver: usize, script: Arc<dyn Interpreter>) -> RequestTicket {
+        self.nodes[0].1.set_interpreter(script);
         let work = Work::Script { declared: vec![Key::new("k")], is_read_only: false, call: Bytes::new() };
         self.act(driver, "k", Action::Bundle(Box::new(Bundle { turn: self.probed(), work })), Op::Exists)
     }
@@ -158,7 +181,7 @@ fn a_rollback_leaves_no_dot_or_row() {
         (InjectedBug::None, vec![("far", Op::Get)], Decline::Unfit),
         (InjectedBug::None, vec![(NEAR, Op::Get); COMMANDS_MAX], Decline::Unfit),
         (InjectedBug::None, vec![("k", add("new")), ("k", pop()), ("far", Op::Get)], Decline::Unfit),
-        (InjectedBug::None, vec![("{k}held", Op::Get)], Decline::NotNow),
+        (InjectedBug::None, vec![("{k}held", Op::Get)], Decline::Queued),
         (InjectedBug::RollbacksKeepDots, vec![("far", Op::Get)], Decline::Unfit),
     ] {
         let mut cluster = Cluster::distant_with_bug(bug);
@@ -177,7 +200,7 @@ fn a_rollback_leaves_no_dot_or_row() {
 }
 
 #[test]
-fn a_bundle_is_declined_if_a_key_stays_held_or_the_owner_has_missed_a_write() {
+fn a_bundle_is_declined_if_a_key_stays_held_or_a_missed_write_cannot_be_pulled() {
     let mut cluster = Cluster::new();
     cluster.lock_firmly(5, "k").unwrap();
     assert_eq!(cluster.run_bundle(1, vec![(NEAR, put("v")), ("k", put("v"))]), Verdict::Declined(Decline::Queued));
@@ -186,6 +209,41 @@ fn a_bundle_is_declined_if_a_key_stays_held_or_the_owner_has_missed_a_write() {
     cluster.write_at(1, NEAR, put("missed"));
     cluster.cut.clear();
     assert_eq!(cluster.run_bundle(0, vec![(NEAR, Op::Get)]), NOT_NOW);
+}
+
+#[test]
+fn an_owner_pulls_the_writes_that_it_has_missed_and_then_runs_the_bundle() {
+    for driver in [0, 1, 2] {
+        let mut cluster = Cluster::new();
+        cluster.wait(2);
+        (cluster.repairs, cluster.cut) = (false, [(1, 0)].into());
+        cluster.write_at(1, NEAR, put("missed"));
+        (cluster.repairs, cluster.cut) = (true, Default::default());
+        let began_ms = cluster.now.wall_ms;
+        assert_eq!(cluster.run_bundle(driver, vec![(NEAR, append())]), replies([Reply::Integer(7)]));
+        assert!(cluster.now.wall_ms - began_ms < 50);
+    }
+}
+
+#[test]
+fn a_script_waits_for_a_key_that_it_computes() {
+    let mut cluster = Cluster::new();
+    cluster.lock_firmly(5, NEAR).unwrap();
+    let ticket = cluster.send_script_from(1, vec![("k", append()), (NEAR, append())]);
+    cluster.tick(50);
+    cluster.act(0, NEAR, Action::End(cluster.lock_id(5)), Op::Exists);
+    assert!(matches!(cluster.verdict(ticket), Verdict::Script { failure: None, .. }));
+    assert_eq!(["k", NEAR].map(|key| cluster.run(2, key, Op::Get)), [text("x"), text("x")]);
+}
+
+#[test]
+fn a_script_that_runs_out_of_time_gets_one_more_try() {
+    for (stalls, value) in [(1, text("x")), (2, Reply::Value(None))] {
+        let mut cluster = Cluster::new();
+        let ticket = cluster.send_interpreted(1, Arc::new(Stalling(stalls.into())));
+        assert_eq!(cluster.verdict(ticket) == Verdict::Declined(Decline::Unfit), stalls == 2);
+        assert_eq!(cluster.run(2, "k", Op::Get), value);
+    }
 }
 
 #[test]
@@ -345,52 +403,81 @@ fn move_member(member: &'static str) -> Vec<(&'static str, Op)> {
     vec![(NEAR, add(member)), ("k", Op::SetRemove { members: vec![member.into()] })]
 }
 
+/// Returns whether the source and the destination of [`move_member`] exist, once the first owner is gone.
+fn places(cluster: &mut Cluster) -> [bool; 2] {
+    cluster.isolate(Some(0));
+    ["k", NEAR].map(|key| cluster.run(1, key, Op::Exists) == Reply::Bool(true))
+}
+
 #[test]
-fn a_moved_member_stays_in_its_source_until_the_copy_is_acknowledged() {
+fn an_owner_that_gets_one_message_of_a_bundle_has_all_its_writes() {
+    let durable = Consistency { durable: Some(Level::Quorum), ..Consistency::default() };
+    let large = Op::SetAdd { members: vec![vec![b'x'; 8 << 10].into()] };
     for planted in [InjectedBug::None, InjectedBug::RemovalsOvertakeCopies] {
-        let mut cluster = Cluster { repairs: false, ..Cluster::distant_with_bug(planted) };
-        cluster.run(0, "k", add("job"));
-        cluster.wait(1);
-        let ticket = cluster.send_script(move_member("job"));
-        cluster.copy_next_write();
-        cluster.cut.extend([(1, 0), (2, 0)]);
-        assert!(matches!(cluster.verdict(ticket), Verdict::Script { failure: Some(_), .. }));
-        cluster.isolate(Some(0));
-        assert_eq!(cluster.run(1, "k", Op::Exists), Reply::Bool(planted == InjectedBug::None));
+        for (consistency, copy) in [(Consistency::default(), large.clone()), (durable, add("job"))] {
+            let mut cluster = Cluster { repairs: false, ..Cluster::distant_with_bug(planted) };
+            cluster.run(0, "k", add("job"));
+            cluster.wait(1);
+            let op = cluster.bundle_of(cluster.probed(), vec![(NEAR, copy), ("k", Op::Delete)]).into_op();
+            let request = cluster.request(NEAR, op, consistency);
+            cluster.submit(0, request, Terms::default());
+            let first = cluster.copy_next_write();
+            cluster.queue.clear();
+            cluster.cut.extend([(0, 1), (0, 2)]);
+            cluster.schedule(cluster.now.mono_us, 1, Some(first));
+            cluster.tick(1);
+            assert_eq!(places(&mut cluster), [planted != InjectedBug::None, true]);
+        }
     }
 }
 
 #[test]
-fn a_command_that_repeats_the_removal_of_a_failed_move_brings_the_copy() {
+fn a_full_disk_refuses_a_whole_move() {
     let mut cluster = Cluster { repairs: false, ..Cluster::distant() };
     cluster.run(0, "k", add("job"));
     cluster.wait(1);
+    cluster.full.extend([1, 2]);
     let ticket = cluster.send_script(move_member("job"));
-    cluster.copy_next_write();
-    cluster.queue.clear();
     assert!(matches!(cluster.verdict(ticket), Verdict::Script { failure: Some(_), .. }));
-    cluster.run(0, "k", Op::SetRemove { members: vec!["job".into()] });
-    cluster.isolate(Some(0));
-    assert_eq!(["k", NEAR].map(|key| cluster.run(1, key, Op::Exists)), [false, true].map(Reply::Bool));
+    assert_eq!(places(&mut cluster), [true, false]);
 }
 
 #[test]
-fn the_other_removals_of_a_script_that_moves_wait_too() {
-    let mut cluster = Cluster { repairs: false, ..Cluster::distant() };
+fn below_cluster_version_10_a_script_that_moves_is_declined() {
+    let mut cluster = Cluster::distant();
+    cluster.set_version(PROVENANCE_VERSION);
     cluster.run(0, "k", add("job"));
-    cluster.run(0, "{k}old", add("data"));
-    cluster.wait(1);
-    let by_hand = vec![("{k}new", add("data")), ("{k}old", Op::Delete)];
-    let ticket = cluster.send_script([by_hand, move_member("job")].concat());
-    cluster.copy_next_write();
-    cluster.cut.extend([(1, 0), (2, 0)]);
-    assert!(matches!(cluster.verdict(ticket), Verdict::Script { failure: Some(_), .. }));
-    cluster.isolate(Some(0));
-    assert_eq!(cluster.run(1, "{k}old", Op::Exists), Reply::Bool(true));
+    let ticket = cluster.send_script(move_member("job"));
+    assert_eq!(cluster.verdict(ticket), Verdict::Declined(Decline::Unfit));
+    assert_eq!(places(&mut cluster), [true, false]);
 }
 
 #[test]
-fn many_scripts_that_move_share_three_round_trips() {
+fn a_command_that_repeats_the_removal_of_a_lost_move_brings_the_copy() {
+    let remove = || Op::SetRemove { members: vec!["job".into()] };
+    for (has_failed, is_bundled) in [(true, false), (true, true), (false, false), (false, true)] {
+        let mut cluster = Cluster { repairs: false, ..Cluster::distant() };
+        cluster.run(0, "k", add("job"));
+        cluster.wait(1);
+        let ticket = cluster.send_script(move_member("job"));
+        cluster.copy_next_write();
+        cluster.queue.clear();
+        if has_failed {
+            assert!(matches!(cluster.verdict(ticket), Verdict::Script { failure: Some(_), .. }));
+        } else {
+            cluster.tick(200);
+        }
+        if is_bundled {
+            cluster.run_bundle(0, vec![("k", remove())]);
+        } else {
+            cluster.run(0, "k", remove());
+        }
+        assert_eq!(places(&mut cluster), [false, true], "{has_failed}, {is_bundled}");
+    }
+}
+
+#[test]
+fn many_scripts_that_move_share_two_round_trips() {
     let (mut cluster, members) = (Cluster::distant(), ["a", "b", "c", "d"]);
     cluster.run(0, "k", Op::SetAdd { members: members.map(Bytes::from).into() });
     cluster.wait(1);
@@ -398,9 +485,8 @@ fn many_scripts_that_move_share_three_round_trips() {
     for ticket in [(); 10].map(|()| cluster.send_script(requests.clone())) {
         assert!(matches!(cluster.verdict(ticket), Verdict::Script { failure: None, .. }));
     }
-    assert_eq!((cluster.now.mono_us - began_us) / ROUND_TRIP_US, 3);
-    cluster.isolate(Some(0));
-    assert_eq!(["k", NEAR].map(|key| cluster.run(1, key, Op::Exists)), [false, true].map(Reply::Bool));
+    assert_eq!((cluster.now.mono_us - began_us) / ROUND_TRIP_US, 2);
+    assert_eq!(places(&mut cluster), [false, true]);
 }
 
 /// A lane holds a reply back for its fsync only if the receipt lists one.

@@ -19,12 +19,12 @@ impl Envelope {
     }
 
     pub fn is_write(&self) -> bool {
-        matches!(self.body(), Some(Body::Replicate { .. }))
+        matches!(self.message.main_body(), Some(Body::Replicate { .. }))
             || matches!(self.message.level(), Some(LevelBody::Writes(_)))
     }
 
     pub fn is_ack(&self) -> bool {
-        matches!(self.body(), Some(Body::ReplicateAck { .. }))
+        matches!(self.message.main_body(), Some(Body::ReplicateAck { .. }))
             || matches!(self.message.level(), Some(LevelBody::Acknowledged(_)))
     }
 

@@ -12,7 +12,6 @@ use crate::data::id::OpId;
 use crate::data::op::{Key, Request, RequestError};
 use crate::data::terms::Terms;
 use crate::node::coordinator::unit::bundle::Interpreter;
-use crate::node::coordinator::unit::trial::derived;
 use crate::node::effects::ClientReply;
 use crate::node::event::{ClientRequest, Event as Input};
 use crate::node::flush::barrier::Barrier;
@@ -186,7 +185,7 @@ impl World {
             self.frontends.changes_seen += 1;
             let Some(op_id) = change.log.op_id.filter(|id| !self.frontends.writes.contains_key(id)) else { continue };
             let mut scripts = self.frontends.scripts.range((op_id.wall_ms(), 0)..=(op_id.wall_ms(), u64::MAX));
-            let has_made = |script: &Call| (0..COMMANDS_MAX).any(|index| derived(script.op_id(), index) == op_id);
+            let has_made = |script: &Call| (0..COMMANDS_MAX).any(|index| script.op_id().of_command(index) == op_id);
             let Some((&(_, ticket), script)) = scripts.find(|(_, script)| has_made(script)) else { continue };
             let request = Request { key: change.log.key.clone(), op_id: Some(op_id), ..script.request.clone() };
             let write = Call::new(script.client, request, script.begun_us);

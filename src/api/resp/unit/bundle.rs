@@ -1,6 +1,7 @@
 //! Sends a script, or consecutive commands of a transaction, to the owner of their slot as one request (`wire::bundle`).
 //!
-//! No bundle removes or replaces a value after a read, so a `DEL` never removes data whose earlier read has got no reply.
+//! A bundle of requests never removes or replaces a value after a read, because the driver could not get that read's reply again. A
+//! transaction in one slot that does so travels as a list of commands (`one_step`), whose reply the owner stores.
 
 use std::collections::VecDeque;
 
@@ -23,6 +24,7 @@ use crate::data::choices::Choices;
 use crate::data::consistency::{Level, Receipt};
 use crate::data::id::OpId;
 use crate::data::op::{Key, Op, Outcome, Request, RequestError, Response};
+use crate::data::rerun::Rerun;
 use crate::data::terms::Terms;
 use crate::host::clock::mono_us;
 use crate::host::locks::lock_anyway as lock;
@@ -33,6 +35,7 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::ring::capability::Capability;
 use crate::ring::slot::slot;
 use crate::wire::bundle::{self, Bundle, COMMANDS_MAX, Command, Decline, Turn, Verdict};
+use crate::wire::carriers::op::Decoded;
 use crate::wire::unit::{Action, LockId};
 
 /// The most bytes of keys and values in the commands of one bundle.
@@ -86,6 +89,17 @@ fn in_doubt(what: &str, at: usize) -> RequestError {
     RequestError::Timeout { needed: 0, got: 0, missing, mutation: true }
 }
 
+/// Returns true if the write `op` may destroy what one of the `earlier` requests has read. A read of a `dispensable` key may be
+/// repeated, and must then see no later write.
+fn hides_read<'a>(earlier: impl Iterator<Item = (&'a Key, &'a Op)>, (key, op): (&Key, &Op), dispensable: &[Key]) -> bool {
+    if op.is_read() {
+        return false;
+    }
+    let replaces = op.only_removes() || matches!(op, Op::Set { .. } | Op::HashSet { .. });
+    let mut reads = earlier.filter(|(_, op)| op.is_read());
+    reads.any(|(read, _)| replaces || read == key && dispensable.binary_search(key).is_ok())
+}
+
 /// Returns true if a bundle can run the request.
 pub(super) fn fits_bundle(backend: &DynBackend, key: &Key, op: &Op, terms: &RequestOptions) -> bool {
     // The owner confirms nothing at level `one`, nor for a possible retry.
@@ -124,32 +138,47 @@ impl Runner {
         BundleTerms { options: step.terms, fallback: step.levels(&self.backend).1 }
     }
 
-    /// Returns the next commands, as far as they may share a bundle. No write follows a read of the same `dispensable` key,
-    /// because a repetition of that read could see the write.
+    /// Returns the next commands, as far as they may share a bundle.
     pub(super) fn next_commands(&self, remaining: &mut Remaining, dispensable: &[Key]) -> Vec<Command> {
         let (mut commands, budget) = (Vec::<Command>::new(), self.command_budget());
-        let (mut common, mut has_read, mut bytes) = (None, false, 0);
+        let (mut common, mut bytes) = (None, 0);
         for (_, step) in remaining.steps.iter_mut().take(remaining.commands_max) {
             let is_planned = self.refresh(&mut step.work).is_ok();
             let Some((key, op)) = self.bundled(step).filter(|_| is_planned) else { break };
             let lock_id = self.locks.as_ref().and_then(|locks| locks.route.lock_id(key));
             let own = (slot(&key.bytes), lock_id, step.levels(&self.backend), step.terms.timeout_us);
             bytes += key.bytes.len() + op.payload_bytes();
-            let reads_key = |earlier: &Command| earlier.key == *key && earlier.op.is_read();
+            let earlier = commands.iter().map(|earlier| (&earlier.key, &earlier.op));
             if *common.get_or_insert(own) != own
                 || bytes > COMMANDS_BYTES_MAX
-                || has_read && (op.only_removes() || matches!(op, Op::Set { .. } | Op::HashSet { .. }))
-                || !op.is_read() && dispensable.binary_search(key).is_ok() && commands.iter().any(reads_key)
+                || hides_read(earlier, (key, op), dispensable)
                 || execute::refusal(key, op, &step.terms, &budget).is_some()
             {
                 break;
             }
-            has_read |= op.is_read();
             let is_timed =
                 matches!(step.work, Work::Timed(..)) && !has_bug(&self.backend, InjectedBug::TtlsCountFromQueueing);
             commands.push(Command { is_timed, ..self.command(key.clone(), op.clone(), &step.terms) });
         }
+        // A page of the log keeps the writes with such IDs together.
+        if let Some(bundle) = commands.iter().find_map(|command| command.op_id) {
+            let ids = commands.iter_mut().filter_map(|command| command.op_id.as_mut());
+            ids.enumerate().for_each(|(index, op_id)| *op_id = bundle.of_command(index));
+        }
         commands
+    }
+
+    /// Returns true if all commands that use keys are single requests that may share a bundle, and a repetition of that bundle on the
+    /// `dispensable` keys would not stop halfway.
+    pub(super) fn is_one_bundle(&self, remaining: &Remaining, dispensable: &[Key]) -> bool {
+        let count = remaining.steps.iter().rposition(|(_, step)| !step.is_keyless()).map_or(0, |last| last + 1);
+        let steps = remaining.steps.iter().take(count);
+        let Some(requests) = steps.map(|(_, step)| self.bundled(step)).collect::<Option<Vec<_>>>() else { return false };
+        requests.iter().enumerate().all(|(index, &(key, op))| {
+            let is_repeatable = || op.is_read() || Decoded::new(op).operation(op).rerun() != Rerun::Irreversible;
+            !hides_read(requests[..index].iter().copied(), (key, op), dispensable)
+                && (dispensable.binary_search(key).is_err() || is_repeatable())
+        })
     }
 
     pub(super) async fn send_bundle(&self, turn: Turn, work: bundle::Work, terms: BundleTerms) -> Sent {

@@ -4,6 +4,7 @@ use futures_util::future::join_all;
 
 use super::bundle::Remaining;
 use super::locks::has_multi_key_units;
+use super::one_step::Queued;
 use super::order::{self, CANNOT_OPT_OUT, Leeway, Order, common_slot, cross_slot, has_policy};
 use super::runner::{HeldMessage, Isolation, Runner};
 use super::serial::SerialScope;
@@ -47,6 +48,7 @@ pub(super) struct Exec {
     pub own: Choices,
     /// The database to return to if a watch aborts a transaction that selects another.
     pub left_namespace: Option<Namespace>,
+    pub queued: Option<Queued>,
 }
 
 impl Exec {
@@ -81,6 +83,7 @@ impl Exec {
             terms,
             own: guarantees.own,
             left_namespace: None,
+            queued: None,
         };
         for (at, mut step) in steps.into_iter().enumerate() {
             if matches!(step.work, Work::Scan(..)) && (exec.scope.is_some() || step.guarantees.serial == Some(true)) {
@@ -167,15 +170,26 @@ impl Runner {
 
     /// Runs a transaction. The reply is null if a watched key has changed, and an error stands for the whole transaction.
     async fn try_exec(&mut self, exec: Exec) -> Answer {
-        let Exec { locked_keys, watches, booking, scope, serial_steps, steps, terms, own, .. } = exec;
+        let Exec { locked_keys, watches, booking, scope, serial_steps, steps, terms, own, queued, .. } = exec;
         let (mut replies, is_first) = (vec![Frame::Null; serial_steps.len() + steps.len()], serial_steps.is_empty());
         let dispensable = dispensable(&locked_keys, &watches, &steps);
         let mut remaining = Remaining::new(steps);
         let (booked, began_us) = (booking.and_then(Booking::redeem).filter(|_| !watches.is_empty()), mono_us());
+        // The owner plans the commands itself if the driver cannot send them all as one bundle of requests.
+        let has_all_keys = || remaining.steps.iter().flat_map(|(_, step)| &step.keys).all(|key| locked_keys.contains(key));
+        let is_isolated = scope.is_none() && remaining.steps.len() <= ISOLATED_MAX && has_all_keys();
+        let mut listed = queued.filter(|_| is_isolated && !self.is_one_bundle(&remaining, &dispensable));
         if !locked_keys.is_empty() {
             let mut queued = None;
             if watches.is_empty() && scope.is_none() {
                 self.check_client()?;
+                // The locks keep the messages of transactions in order.
+                let publishes = remaining.steps.iter().any(|(_, step)| matches!(step.work, Work::Publish(_)));
+                if let Some(commands) = listed.take_if(|_| !publishes)
+                    && Box::pin(self.run_listed(&mut remaining, &commands)).await?
+                {
+                    return self.steps(remaining, replies, is_first).await;
+                }
                 let is_local = remaining.steps.front().is_some_and(|(_, step)| step.terms.consistency.stays_in_zone());
                 if Box::pin(self.run_whole(&mut remaining, &dispensable)).await
                     || is_local && Box::pin(self.run_leading(&mut remaining, &dispensable, terms)).await?
@@ -198,6 +212,9 @@ impl Runner {
                 if has_lost {
                     return Ok(Frame::NullArray);
                 }
+            }
+            if let Some(commands) = listed {
+                Box::pin(self.run_listed(&mut remaining, &commands)).await?;
             }
         }
         self.check_client()?;

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, Weak};
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
+use super::one_step::CommandList;
 use super::script::{Invocation, not_allowed};
 use crate::api::backend::Backend;
 use crate::api::resp::cluster::node_info;
@@ -30,7 +31,8 @@ use crate::host::clock::mono_us;
 use crate::host::handle::Handle;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::submit;
-use crate::node::coordinator::unit::bundle::{Interpreter, Wave};
+use crate::node::coordinator::unit::bundle::{Destination, Interpreter, Output};
+use crate::node::coordinator::unit::trial::Halt;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::layout::Layout;
 use crate::wire::bundle::{BYTES_MAX, COMMANDS_MAX, Decline};
@@ -46,7 +48,7 @@ const LANE_US_MAX: u64 = 50_000;
 /// The reply to a script's bundle. It travels between nodes, and is encoded by position.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct ScriptResult {
-    /// The script's reply or its own error, in RESP3.
+    /// The script's reply or its own error, in RESP3. A list of commands has an array of their replies, in its client's protocol.
     pub reply: Bytes,
     /// The number of requests that have changed no data, and of those that have.
     pub reads: usize,
@@ -107,6 +109,24 @@ impl<B: Backend> LaneInterpreter<B> {
         *latest = login.rules.is_none().then(|| (login.clone(), client.clone()));
         Some(client)
     }
+
+    /// Runs a script with these values of `KEYS` and `ARGV`, and returns its reply.
+    fn run_lua(&self, run: &mut Run, (keys, arguments): (Vec<Bytes>, Vec<Bytes>)) -> Result<Frame, Halt> {
+        let (id, scripts, until_us) = (run.invocation.id, &run.server.scripts, mono_us().saturating_add(self.limit_us));
+        let source = scripts.cache().get(&id).ok_or(Decline::NoSource)?;
+        let job = Job { id, source, keys, arguments, meter: Arc::new(scripts.brief_meter(until_us)), pool: self.pool.clone() };
+        match lua::run(&job, |arguments| run.call(arguments)) {
+            Ok(reply) => Ok(reply),
+            Err(failure @ Failure::Raised(_)) => Ok(Frame::Error(scripts.describe(failure, id).text)),
+            Err(Failure::Overloaded) => Err(Decline::NotNow.into()),
+            Err(Failure::Stopped) if mono_us() >= until_us => Err(Halt::OutOfTime),
+            Err(Failure::Syntax(_)) => {
+                scripts.cache().remove(&id);
+                Err(Decline::Unfit.into())
+            }
+            Err(_) => Err(Decline::Unfit.into()),
+        }
+    }
 }
 
 impl<B: Backend> Interpreter for LaneInterpreter<B> {
@@ -115,26 +135,18 @@ impl<B: Backend> Interpreter for LaneInterpreter<B> {
         call: &Bytes,
         declared: &[Key],
         wall_ms: u64,
-        request: &mut dyn FnMut(Key, Op, Wave) -> Option<Response>,
-    ) -> Result<Bytes, Decline> {
+        request: &mut dyn FnMut(Key, Op, Destination) -> Option<Response>,
+    ) -> Result<Output, Halt> {
         let (server, node) = self.server.upgrade().zip((self.node)()).ok_or(Decline::NotNow)?;
         let (id, mut call, venue): (ScriptId, ScriptCall, Venue) =
             codec::decode(call, call.len()).map_err(|_| Decline::Unfit)?;
         if let Some(source) = &call.source {
             server.scripts.cache().insert(id, source);
         }
-        let source = server.scripts.cache().get(&id).ok_or(Decline::NoSource)?;
         let client = self.client_for(&call.login, &server, &node).ok_or(Decline::NotNow)?;
         let caller = client.caller().ok_or(Decline::NotNow)?;
         client.select(call.namespace);
-        let job = Job {
-            id,
-            source,
-            keys: std::mem::take(&mut call.keys),
-            arguments: std::mem::take(&mut call.arguments),
-            meter: Arc::new(server.scripts.brief_meter(mono_us().saturating_add(self.limit_us))),
-            pool: self.pool.clone(),
-        };
+        let inputs = (std::mem::take(&mut call.keys), std::mem::take(&mut call.arguments));
         let (invocation, facts) = (Invocation::received(id, call, client, &server), FixedTime { node: &node, wall_ms });
         let mut run = Run {
             server: &server,
@@ -147,22 +159,17 @@ impl<B: Backend> Interpreter for LaneInterpreter<B> {
             additions: 0,
             result: ScriptResult::default(),
         };
-        let ended = lua::run(&job, |arguments| run.call(arguments));
-        let reply = match ended {
-            // No rollback could undo an entry of the `ACL LOG`, so the driver runs the script and records the refusal.
-            _ if run.caller.has_unrecorded_refusal() => return Err(Decline::NotNow),
-            Ok(reply) => reply,
-            Err(failure @ Failure::Raised(_)) => Frame::Error(server.scripts.describe(failure, id).text),
-            Err(Failure::Overloaded) => return Err(Decline::NotNow),
-            Err(Failure::Syntax(_)) => {
-                server.scripts.cache().remove(&id);
-                return Err(Decline::Unfit);
-            }
-            Err(_) => return Err(Decline::Unfit),
+        let ended = match venue {
+            Venue::Commands => run.commands(&inputs.1).ok_or(Decline::Unfit.into()),
+            _ => self.run_lua(&mut run, inputs).map(|reply| (reply, false)),
         };
-        let mut encoded = lock(&self.reply_buffer);
-        reply.encode(Version::Three, &mut encoded);
-        Ok(codec::encode(&ScriptResult { reply: encoded.split().freeze(), ..run.result }))
+        // No rollback could undo an entry of the `ACL LOG`, so the driver runs the script and records the refusal.
+        if run.caller.has_unrecorded_refusal() {
+            return Err(Decline::NotNow.into());
+        }
+        let ((reply, must_be_kept), mut encoded) = (ended?, lock(&self.reply_buffer));
+        reply.encode(if venue == Venue::Commands { run.invocation.session.version } else { Version::Three }, &mut encoded);
+        Ok(Output { reply: codec::encode(&ScriptResult { reply: encoded.split().freeze(), ..run.result }), must_be_kept })
     }
 }
 
@@ -174,7 +181,7 @@ struct Run<'a> {
     /// The sorted keys of the bundle.
     declared: &'a [Key],
     caller: Caller,
-    request: &'a mut dyn FnMut(Key, Op, Wave) -> Option<Response>,
+    request: &'a mut dyn FnMut(Key, Op, Destination) -> Option<Response>,
     venue: Venue,
     /// The number of requests that have stored data.
     additions: usize,
@@ -182,6 +189,26 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
+    /// Runs a list of commands. Returns their replies, and true if one of them has changed data after another has read some.
+    fn commands(&mut self, arguments: &[Bytes]) -> Option<(Frame, bool)> {
+        let CommandList { version, commands } = CommandList::decode(arguments)?;
+        self.invocation.session.version = version;
+        let (mut replies, mut writes_at_read) = (Vec::with_capacity(commands.len()), None);
+        for arguments in commands {
+            // The driver has accepted each command, so a refusal here concerns only scripts.
+            let command = parser::Command { arguments, oversize: None };
+            let resolved = dispatch::resolve(command, &self.invocation.session, &self.facts).ok()?;
+            let (Task::Plan(plan) | Task::Blocking(_, plan), _) =
+                self.invocation.prepare(&resolved, self.server, &self.facts).ok()?
+            else {
+                return None;
+            };
+            replies.push(self.plan(namespace::moved(plan, self.invocation.namespace))?);
+            writes_at_read = writes_at_read.or(resolved.is_read().then_some(self.result.writes));
+        }
+        Some((Frame::Array(replies), writes_at_read.is_some_and(|writes| writes < self.result.writes)))
+    }
+
     /// Runs one `redis.call`.
     fn call(&mut self, arguments: Vec<Bytes>) -> Option<Frame> {
         let command = parser::Command { arguments, oversize: None };
@@ -218,8 +245,7 @@ impl Run<'_> {
         let (confirmations, writes_before, mut is_first) = (declined::confirmations(&plan), self.result.writes, true);
         let additions_before = self.additions;
         loop {
-            // A command such as `LMOVE` removes data only after its copy has met the write level.
-            let removals = if self.additions > additions_before { Wave::Second } else { Wave::First };
+            let removals = if self.additions > additions_before { Destination::OtherKey } else { Destination::Reply };
             plan = match plan {
                 Plan::One(key, op, shape) => return Some(shape.frame(self.step(key, op, is_first, removals)?)),
                 Plan::Many(many) => {
@@ -237,7 +263,7 @@ impl Run<'_> {
                 Plan::Now(frame) => {
                     if self.result.writes == writes_before && !matches!(frame, Frame::Error(_)) {
                         for (key, op) in confirmations.into_values() {
-                            (self.request)(key, op, Wave::First)?.result.ok()?;
+                            (self.request)(key, op, Destination::Reply)?.result.ok()?;
                         }
                     }
                     return Some(frame);
@@ -247,8 +273,8 @@ impl Run<'_> {
         }
     }
 
-    /// Runs one request of a plan. A first read was checked with its command. A removal belongs to the wave `removals`.
-    fn step(&mut self, key: Key, op: Op, is_first: bool, removals: Wave) -> Option<Part> {
+    /// Runs one request of a plan. A first read was checked with its command. The data of a removal goes to `removals`.
+    fn step(&mut self, key: Key, op: Op, is_first: bool, removals: Destination) -> Option<Part> {
         if retry::is_placeholder(&op) {
             return Some(Ok(Reply::Integer(0)));
         }
@@ -269,8 +295,8 @@ impl Run<'_> {
             op => paged_removal::failing_early(op),
         };
         let (is_addition, is_of_group) = (!op.only_removes(), is_group_op(&op));
-        let wave = if op.only_removes() { removals } else { Wave::First };
-        let Response { result, receipt } = (self.request)(key, op, wave)?;
+        let destination = if op.only_removes() { removals } else { Destination::Reply };
+        let Response { result, receipt } = (self.request)(key, op, destination)?;
         if is_write && result.is_ok() && !receipt.unchanged {
             self.result.writes += 1;
             self.additions += usize::from(is_addition);

@@ -3,6 +3,7 @@
 //! The node runs the script itself, under locks, only if the owner has declined it, so no script takes effect twice.
 
 use std::mem::take;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -12,53 +13,75 @@ use super::interpreter::ScriptResult;
 use super::order::common_slot;
 use super::publishing::ignores_receivers;
 use super::runner::Runner;
-use super::script::{Invocation, Origin, own_reply};
+use super::script::{Invocation, Origin};
 use crate::api::backend::{Backend, Capabilities};
 use crate::api::resp::guarantees::Guarantees;
 use crate::api::resp::plan::RequestOptions;
 use crate::api::resp::protocol::frame::Frame;
-use crate::api::resp::protocol::outcome::{Answer, Applied, ErrorReply, cluster_failure};
+use crate::api::resp::protocol::outcome::{Answer, Applied, ErrorReply};
 use crate::api::resp::recovery::BundledPops;
 use crate::api::resp::scripts::Venue;
 use crate::api::resp::{lua, pubsub};
-use crate::data::consistency::{Level, Receipt};
-use crate::data::op::{Op, Request, RequestError};
+use crate::data::consistency::{Consistency, Level, Receipt};
+use crate::data::id::OpId;
+use crate::data::op::{Key, Op, Reply, Request, RequestError};
 use crate::data::terms::Terms;
 use crate::host::clock::mono_us;
+use crate::node::script_pops::verdict_key;
 use crate::ring::capability::Capability;
 use crate::wire::bundle::{Decline, Turn, Verdict, Work};
 use crate::wire::codec;
 use crate::wire::proxy::ScriptCall;
 
 /// A script whose source and arguments are larger would occupy a lane for too long.
-const CALL_BYTES_MAX: usize = 128 << 10;
+pub(super) const CALL_BYTES_MAX: usize = 128 << 10;
+
+/// The end of a script's bundle that was not declined.
+pub(super) enum Ended {
+    Replied(Frame),
+    /// The client must get the error. The reply is known if the script has run, although its writes may not have met their level.
+    Failed(ErrorReply, Option<Frame>),
+}
+
+impl Ended {
+    pub fn into_answer(self) -> Answer {
+        match self {
+            Self::Replied(reply) => Ok(reply),
+            Self::Failed(error, _) => Err(error),
+        }
+    }
+}
 
 impl Runner {
-    /// Runs a default script at the owner of its keys. Returns `None` if the script has left no trace, and must run here.
+    /// Runs a default script or a list of commands at the owner of its keys. Returns `None` if it has left no trace, and must run here.
     pub(super) async fn run_at_owner(
         &mut self,
         invocation: &mut Invocation,
         source: &Bytes,
         guarantees: &Guarantees,
-    ) -> Option<Answer> {
+    ) -> Option<Ended> {
         let terms = self.script_bundle_terms(invocation, source, guarantees)?;
         let script = (invocation.id, common_slot(&invocation.declared)?);
-        let mut venue = self.server.scripts.venue(script, mono_us());
+        let is_script = invocation.origin == Origin::Eval;
+        let mut venue = if is_script { self.server.scripts.venue(script, mono_us()) } else { Venue::Commands };
         let (mut turn, mut locks, mut is_queued) = (Turn::Free { probe: None }, None, false);
+        if let Some(held) = &self.locks {
+            turn = Turn::Held { lock_id: held.route.lock_id(invocation.declared.first()?)?, stamp: None };
+        }
         while venue != Venue::Thread {
             if locks.is_none() && (is_queued || venue == Venue::LaneUnderLocks) {
                 let route = &locks.insert(self.declare(invocation.declared.clone(), None, invocation.terms)).route;
                 if let Err(error) = Box::pin(route.acquire(&self.backend, &self.budget.hung_up)).await {
-                    return Some(Err(error.into()));
+                    return Some(Ended::Failed(error.into(), None));
                 }
                 turn = Turn::Held { lock_id: route.lock_id(invocation.declared.first()?)?, stamp: None };
             }
             match self.send_script(invocation, source, terms, (venue, turn)).await {
-                Ok(answer) => return Some(answer),
+                Ok(ended) => return Some(ended),
                 // Single calls would hold the keys for so long that the next scripts would wait in vain too.
-                Err(Decline::Queued) if locks.is_none() => is_queued = true,
+                Err(Decline::Queued) if matches!(turn, Turn::Free { .. }) => is_queued = true,
                 // The next command on other keys of the slot may well be short.
-                Err(Decline::Unfit) if invocation.origin == Origin::Eval => {
+                Err(Decline::Unfit) if is_script => {
                     let scripts = &self.server.scripts;
                     let may_fit = venue == Venue::Lane && ignores_receivers(source, &scripts.brief_meter(u64::MAX));
                     venue = if may_fit { Venue::LaneUnderLocks } else { Venue::Thread };
@@ -77,7 +100,7 @@ impl Runner {
         source: &Bytes,
         bundle_terms: BundleTerms,
         (venue, mut turn): (Venue, Turn),
-    ) -> Result<Answer, Decline> {
+    ) -> Result<Ended, Decline> {
         let (is_read_only, origin, terms) = (invocation.is_read_only, invocation.origin, bundle_terms.options);
         let mut call = ScriptCall {
             source: invocation.is_new.then(|| source.clone()),
@@ -95,7 +118,7 @@ impl Runner {
         };
         let (began_us, key) = (mono_us(), &invocation.declared[0]);
         // A command such as `BLMOVE` must get past an owner that has only just failed.
-        let needs_probe = origin == Origin::Command || bundle_terms.fallback.is_some();
+        let needs_probe = origin != Origin::Eval || bundle_terms.fallback.is_some();
         if needs_probe && turn == (Turn::Free { probe: None }) && self.is_remote(key) {
             turn = Box::pin(self.probe(key, terms)).await.ok_or(Decline::NotNow)?;
         }
@@ -107,7 +130,12 @@ impl Runner {
             (invocation.keys, invocation.arguments) = (take(&mut call.keys), take(&mut call.arguments));
             let work = Work::Script { declared: invocation.declared.clone(), is_read_only, call: encoded };
             let (op_id, deadline_us) = (self.backend.op_id(), mono_us() + terms.timeout_us);
-            let (verdict, receipt) = self.send_bundle_as(|| op_id, turn, work, bundle_terms).await;
+            let (mut verdict, receipt) = self.send_bundle_as(|| op_id, turn, work, bundle_terms).await;
+            if let (Err(error), Origin::Transaction, false) = (&verdict, origin, is_read_only)
+                && let Some(reply) = Box::pin(self.find_reply(key, op_id, terms)).await
+            {
+                verdict = Ok(Verdict::Script { reply, failure: Some(error.clone()) });
+            }
             let recover_pops = |runner: &Self| {
                 let (RequestOptions { consistency, timeout_us, .. }, op_id) = (terms, Some(op_id));
                 let bundle =
@@ -128,11 +156,11 @@ impl Runner {
                 }
                 Ok(Verdict::Script { reply, failure }) => match codec::decode(&reply, reply.len()).ok() {
                     Some(result) => {
-                        let answer = self.finish_script((origin, result), failure, receipt, terms).await;
-                        if cluster_failure(&answer).is_some() {
+                        let ended = self.finish_script((origin, result), failure, receipt, terms).await;
+                        if matches!(ended, Ended::Failed(..)) {
                             recover_pops(self);
                         }
-                        return Ok(answer);
+                        return Ok(ended);
                     }
                     None => malformed(),
                 },
@@ -144,8 +172,15 @@ impl Runner {
             };
             recover_pops(self);
             self.keep_receipt(receipt, 1, cause.applied != Applied::No);
-            return Ok(Err(cause));
+            return Ok(Ended::Failed(cause, None));
         }
+    }
+
+    /// Returns the reply that the owner of the bundle `op_id` has stored, if it has reached the owners that answer now.
+    async fn find_reply(&self, key: &Key, op_id: OpId, terms: RequestOptions) -> Option<Bytes> {
+        let consistency = Consistency { read: Level::Quorum, ..Consistency::default() };
+        let read = Request { consistency, timeout_us: terms.timeout_us / 4, ..Request::new(verdict_key(key, op_id), Op::Get) };
+        if let Ok(Reply::Value(reply)) = self.backend.submit(read, &Arc::default()).await.result { reply } else { None }
     }
 
     /// Returns the options of a script's bundle, or `None` if the script needs something that no bundle offers.
@@ -183,7 +218,7 @@ impl Runner {
         failure: Option<RequestError>,
         receipt: Receipt,
         terms: RequestOptions,
-    ) -> Answer {
+    ) -> Ended {
         let ScriptResult { mut reply, reads, writes, filled, messages } = result;
         if reads + writes > 0 {
             self.keep_receipt(receipt, if writes > 0 { writes } else { reads }, writes > 0);
@@ -191,13 +226,16 @@ impl Runner {
         if let Some(node) = self.backend.member() {
             node.wakeups().record_writes(&filled, mono_us());
         }
+        let reply = parse_reply(&mut reply);
         if let Some(error) = failure {
-            return Err(origin.interrupted(error.into()));
+            return Ended::Failed(origin.interrupted(error.into()), reply);
         }
-        if !messages.is_empty() {
-            Box::pin(self.publish_held(messages, terms)).await.map_err(|error| in_doubt(error.cause()))?;
+        if !messages.is_empty()
+            && let Err(error) = Box::pin(self.publish_held(messages, terms)).await
+        {
+            return Ended::Failed(in_doubt(error.cause()), None);
         }
-        own_reply(parse_reply(&mut reply).ok_or_else(malformed)?)
+        reply.map_or_else(|| Ended::Failed(malformed(), None), Ended::Replied)
     }
 
     /// Publishes a script's messages in one round trip.
@@ -218,6 +256,7 @@ impl Origin {
         match self {
             // A second `RENAME` could replace the destination with a remainder of the source.
             Self::Command => cause.with_context("read the command's keys before repeating it"),
+            Self::Transaction => cause,
             Self::Eval | Self::Unit => in_doubt(cause.cause()),
         }
     }
@@ -231,7 +270,7 @@ fn malformed() -> ErrorReply {
     in_doubt("its owner's reply is malformed")
 }
 
-/// Removes a script's reply in RESP3 from the start of `rest`.
+/// Removes a reply in either protocol from the start of `rest`.
 fn parse_reply(rest: &mut Bytes) -> Option<Frame> {
     let line = rest.split_to(rest.iter().position(|byte| *byte == b'\n')? + 1);
     let (kind, text) = str::from_utf8(&line).ok()?.strip_suffix("\r\n")?.split_at_checked(1)?;
@@ -241,6 +280,9 @@ fn parse_reply(rest: &mut Bytes) -> Option<Frame> {
     };
     Some(match kind {
         "_" => Frame::Null,
+        "$" if text == "-1" => Frame::Null,
+        "*" if text == "-1" => Frame::NullArray,
+        "#" => Frame::Boolean(text == "t"),
         "+" => lua::status(text.into()),
         "-" => Frame::error(text.to_owned()),
         ":" => Frame::Integer(text.parse().ok()?),
@@ -266,6 +308,7 @@ mod tests {
         let reply = Frame::Array(vec![
             Frame::Map(vec![(Frame::Bulk("a\r\n".into()), Frame::Set(vec![Frame::Integer(-1), Frame::Null]))]),
             Frame::OK,
+            Frame::Boolean(false),
             Frame::error("ERR é"),
             Frame::Double("inf".into()),
             Frame::Verbatim("text".into()),
@@ -275,5 +318,7 @@ mod tests {
         let mut encoded = encoded.freeze();
         assert!((0..encoded.len()).all(|end| parse_reply(&mut encoded.slice(..end)).is_none()));
         assert_eq!(parse_reply(&mut encoded), Some(reply));
+        let nulls = Frame::Array(vec![Frame::Null, Frame::NullArray]);
+        assert_eq!(parse_reply(&mut Bytes::from("*2\r\n$-1\r\n*-1\r\n")), Some(nulls));
     }
 }

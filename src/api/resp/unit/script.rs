@@ -55,6 +55,8 @@ pub(super) enum Origin {
     Eval,
     /// A command on several keys (`one_step`).
     Command,
+    /// The commands of a transaction in one slot (`one_step`).
+    Transaction,
     /// A transaction or a bundle, which has already chosen where the script runs.
     Unit,
 }
@@ -243,7 +245,7 @@ impl Runner {
         let moved = if may_move { self.run_at_owner(&mut invocation, &source, &guarantees).await } else { None };
         // An owner declines a script that does not compile, and the run here then drops it from this node's cache.
         let reply = match moved {
-            Some(reply) => reply,
+            Some(ended) => ended.into_answer().and_then(own_reply),
             None => self.run_here(&mut invocation, &source, isolation, &guarantees).await,
         };
         if invocation.is_new && server.scripts.cache().get(&id).is_some() {

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::confinement::may_compute_keys;
 use super::exec::Exec;
+use super::one_step::Queued;
 use super::order::Order;
 use super::script::Origin;
 use super::step::{ReadyCommand, Work, guarantees_of, may_have_guarantees};
@@ -185,6 +186,7 @@ impl Transaction {
         exec.left_namespace = (selected != session.client.namespace()).then_some(selected);
         let is_barrier = exec.left_namespace.is_some()
             || self.queued.iter().any(|queued| queued.is_barrier() || may_compute_keys(queued, server));
+        exec.queued = Some(Queued { version: session.version, commands: self.queued });
         let body = Body::Transaction(Box::new(exec));
         Ok(Box::new(Unit { body, keys, order, returned_token, is_barrier, queued_bytes: self.bytes }))
     }
@@ -313,7 +315,7 @@ pub(in crate::api::resp) fn single(
     }
     step.decide_order(backend)?;
     let is_movable = step.order == Order::Eventual && matches!(step.work, Work::Isolated(..));
-    let call = if is_movable { step.as_script(resolved.arguments(), session, server) } else { None };
+    let call = if is_movable { step.as_call(resolved, session, server, backend) } else { None };
     match step.work {
         Work::Isolated(.., ref mut script) => *script = call,
         Work::Plan(Plan::Now(reply)) if returned_token.is_none() => return Ok(Dispatched::Reply(reply)),

@@ -59,6 +59,7 @@ use crate::wire::relay::{Audience, Publication, Question, RelayMessage, Topic, W
 use crate::wire::row_digests::{RowDigests, SyncPage};
 use crate::wire::unit::{Action, Claim, Envelope, LockId, Place};
 use crate::wire::users::{UsersMessage, UsersReply, UsersRequest};
+use crate::wire::together::Together;
 use crate::wire::write_batch::{EncodedDelta, WriteBatch};
 use crate::wire::zone::ZoneBody;
 
@@ -636,5 +637,15 @@ fn the_samples_of_version_9_keep_their_encodings() {
         consumer_groups(),
     ];
     let (actual, golden) = (groups.concat(), super::read(Path::new("tests/compat/version-9/messages.txt")));
+    assert!(actual == golden, "an encoding has changed; this build writes:\n{actual}");
+}
+
+#[test]
+fn the_samples_of_version_10_keep_their_encodings() {
+    let increment =
+        TalliedIncrement { op_id: OpId([1; 16]), dot: dot(2), key: Key::new("k"), path: Path::deadline(Generation(3)) };
+    let bodies = vec![Body::ReplicateAck { ticket: 7, result: Err(Refusal::Syncing) }];
+    let actual = pin("LevelBody", [LevelBody::Together(Together { bodies, increments: Some(vec![increment].into()) })]);
+    let golden = super::read(Path::new("tests/compat/version-10/messages.txt"));
     assert!(actual == golden, "an encoding has changed; this build writes:\n{actual}");
 }

@@ -195,6 +195,11 @@ impl Confirmed {
         Confirmation::Given(Arc::new(Self { asked: Asked { by, ..self.asked }, ends_us, ..self }))
     }
 
+    /// Returns the confirming owners, each with dots that it has.
+    pub fn contexts(&self) -> impl Iterator<Item = (NodeId, &Context)> {
+        self.shared.iter().flat_map(|shared| self.acks.nodes().map(move |node| (node, &**shared)))
+    }
+
     /// Returns true if the question was that of one write, and not of a transaction or script.
     pub fn is_for_one_write(&self) -> bool {
         matches!(self.asked.by, Asker::Write | Asker::Retry | Asker::Zone)
@@ -340,6 +345,11 @@ impl Coordinator {
             if waits && now_us < round.until_us && round.subject(partition).awaited().any(may_help) {
                 return None;
             }
+            // A unit would lose its bundle, so it waits for the dots. The answers stay valid, because they are newer than the unit.
+            if matches!(waiter.by, Asker::Unit(_)) && now_us < round.until_us && !standing.ahead.is_empty() {
+                self.rounds.fetch(round, partition, &standing.ahead, now_us);
+                return None;
+            }
         }
         Some(match may_read {
             true => {
@@ -478,6 +488,9 @@ impl Coordinator {
         if running.confirmed.as_ref().is_some_and(|it| it.is_for_one_write()) && !self.try_lock_key(&mut running) {
             self.await_key(cx, running, None);
             return Ok(None);
+        }
+        if let Some(confirmed) = running.confirmed.as_ref().filter(|_| running.unit.part == Part::None) {
+            self.send_overdue_bundles(cx, &running, confirmed.contexts())?;
         }
         self.note_confirmation(&running);
         cx.stats.add("confirmed_requests_total", u64::from(running.confirmed.is_some()));

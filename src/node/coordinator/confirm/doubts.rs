@@ -22,6 +22,15 @@ pub(in crate::node::coordinator) struct Interruption {
     confirmed: BTreeSet<Partition>,
 }
 
+impl InFlightRequest {
+    /// Returns true for the first attempt of a majority addition at one of several owners. A retry asks the other owners in any case.
+    #[inline]
+    pub(in crate::node::coordinator) fn may_doubt_copy(&self, cx: &RequestContext) -> bool {
+        let is_addition = self.is_ordered_write(cx) && !self.needs.has_pre_read() && !self.needs.replaces();
+        is_addition && self.request.fresh && cx.view.is_owner(self.partition, cx.options.me) && cx.view.owner_count() > 1
+    }
+}
+
 impl Coordinator {
     /// Puts all copies in doubt.
     pub(crate) fn note_interruption(&mut self, now_us: u64) {
@@ -36,17 +45,15 @@ impl Coordinator {
         }
     }
 
-    /// Returns true for the first attempt of a majority addition whose reply could otherwise come from an old copy. A retry asks the
-    /// other owners in any case.
+    /// Returns true if an addition's reply could otherwise come from an old copy.
     #[inline]
     pub(in crate::node::coordinator) fn doubts_copy(
         &self,
         cx: &mut RequestContext,
         running: &InFlightRequest,
     ) -> Result<bool, StoreError> {
-        let (needs, partition, view, me) = (running.needs, running.partition, cx.view, cx.options.me);
-        let is_addition = running.is_ordered_write(cx) && !needs.has_pre_read() && !needs.replaces();
-        if !is_addition || !running.request.fresh || !view.is_owner(partition, me) || view.owner_count() == 1 {
+        let (partition, view, me) = (running.partition, cx.view, cx.options.me);
+        if !running.may_doubt_copy(cx) {
             return Ok(false);
         }
         // A transaction or script acts on the reply, so it also allows for an interruption that this node has not noticed.

@@ -42,6 +42,8 @@ const CONTESTED_US_MIN: u64 = 10_000;
 const CONTESTED_US_MAX: u64 = 1_000_000;
 /// The most finished rounds whose memory a shard keeps for later ones.
 const SPARES_MAX: usize = 8;
+/// A round that awaits the dots of an answer compares that answer again at this interval.
+const RECHECK_US: u64 = 2_000;
 
 /// What a round knows about one peer's context of one partition.
 #[derive(PartialEq)]
@@ -73,6 +75,8 @@ pub(super) struct Standing {
     /// True if an owner has declined, or has answered without confirming the copy.
     pub has_dissent: bool,
     pub has_refusal: bool,
+    /// The owners that have answered without confirming the copy.
+    pub ahead: SmallVec<[NodeId; 2]>,
 }
 
 impl Subject {
@@ -107,6 +111,10 @@ pub(super) struct Round {
     asked_us: u64,
     /// The time at which the round asks the remaining owners too.
     hedge_us: u64,
+    /// Set while the round awaits dots that an answer has shown.
+    recheck_us: Option<u64>,
+    /// The partitions for which the round has asked for such dots.
+    fetched: SmallVec<[Partition; 2]>,
     pub until_us: u64,
     /// In ascending order of their partitions.
     subjects: Vec<Subject>,
@@ -122,7 +130,7 @@ pub(super) struct Round {
 
 impl Round {
     fn due_us(&self) -> u64 {
-        self.hedge_us.min(self.until_us)
+        self.hedge_us.min(self.until_us).min(self.recheck_us.unwrap_or(u64::MAX))
     }
 
     /// Adds a question to `node` about the subject at index `at`. Returns false if the round already has that question.
@@ -166,7 +174,10 @@ impl Round {
             match answer {
                 Answer::Unsent | Answer::Awaited(_) => standing.is_awaiting = true,
                 Answer::Declined => (standing.has_dissent, standing.has_refusal) = (true, true),
-                Answer::Differs(theirs) if !confirms(theirs) => standing.has_dissent = true,
+                Answer::Differs(theirs) if !confirms(theirs) => {
+                    standing.has_dissent = true;
+                    standing.ahead.push(*node);
+                }
                 Answer::Equal | Answer::Differs(_) => {
                     standing.acks.insert(*node, ack(cx, *node, None, false));
                 }
@@ -223,6 +234,8 @@ pub(in crate::node::coordinator) struct Rounds {
     pub reads: usize,
     /// The hashes of the keys of waiting reads, each with the kind of read whose size was last checked.
     pub(super) arrivals: BTreeMap<u64, Option<Discriminant<Op>>>,
+    /// The pulls that rounds have asked for, and that the shard has yet to start.
+    pub pulls: Vec<(Partition, NodeId)>,
     lanes: PeerLanes,
     spares: Vec<Round>,
     scratch: Vec<Probed>,
@@ -258,6 +271,15 @@ impl Rounds {
         self.contested_us.insert(partition, now_us + for_us.clamp(CONTESTED_US_MIN, CONTESTED_US_MAX));
     }
 
+    /// Asks for the dots that the local replica lacks from the owners `ahead`, and makes the round look at their answers again.
+    pub(super) fn fetch(&mut self, round: &mut Round, partition: Partition, ahead: &[NodeId], now_us: u64) {
+        round.recheck_us.get_or_insert(now_us + RECHECK_US);
+        if !round.fetched.contains(&partition) {
+            round.fetched.push(partition);
+            self.pulls.extend(ahead.iter().map(|node| (partition, *node)));
+        }
+    }
+
     pub(super) fn all(&self) -> impl Iterator<Item = &Round> {
         self.sent.values().chain(&self.joining)
     }
@@ -286,7 +308,7 @@ impl Rounds {
             round.subjects.clear();
             round.operations.clear();
             round.known.clear();
-            round.peers = NodeMap::default();
+            (round.peers, round.recheck_us, round.fetched) = Default::default();
             self.spares.push(round);
         }
     }
@@ -366,6 +388,11 @@ impl Coordinator {
         round
     }
 
+    /// Returns the pulls for which rounds wait, each with the owner that has the dots.
+    pub(crate) fn take_pulls(&mut self) -> Vec<(Partition, NodeId)> {
+        std::mem::take(&mut self.rounds.pulls)
+    }
+
     /// Sends the questions of the batch that ends. They must follow its writes, which their digests include.
     pub(crate) fn send_rounds(
         &mut self,
@@ -438,8 +465,9 @@ impl Coordinator {
             let mut round = self.rounds.take(ticket).expect("a timer belongs to a sent round");
             let is_slow = |it: &&Subject| it.answers.iter().any(|(_, answer)| matches!(answer, Answer::Awaited(_)));
             let slow: Vec<Partition> = round.subjects.iter().filter(is_slow).map(|it| it.partition).collect();
-            round.hedge_us = u64::MAX;
-            if now_us < round.until_us {
+            round.recheck_us = None;
+            if round.hedge_us <= now_us && now_us < round.until_us {
+                round.hedge_us = u64::MAX;
                 cx.stats.add("hedges_total", 1);
                 for partition in slow {
                     round.widen(cx, &self.peers, partition);

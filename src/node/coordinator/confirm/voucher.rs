@@ -18,7 +18,6 @@ use crate::data::id::{Dot, NodeId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::op::{Reply, Response};
 use crate::node::coordinator::request::{InFlightRequest, Stage};
-use crate::node::coordinator::unit::lock::Part;
 use crate::node::coordinator::{AWAITED_US, Coordinator, Origin, RequestContext, ack, missing, write_quorum};
 use crate::node::injected_bugs::InjectedBug;
 use crate::storage::StoreError;
@@ -118,9 +117,7 @@ impl Coordinator {
         }
         let (Some(first), Some(last)) = (delta.mutations.first(), delta.mutations.last()) else { return };
         let partition = running.partition;
-        // A write of a bundle is as old as its trial, even if it is sent later.
-        let made_us = if running.unit.part == Part::None { cx.now.mono_us } else { running.started_us };
-        self.vouchers.remember(partition, first.dot, made_us);
+        self.vouchers.remember(partition, first.dot, cx.now.mono_us);
         let Origin::Peer { node, ticket } = running.origin else { return };
         // A durable write waits for the sender's fsync, which its plain acknowledgement would not show.
         let may_answer = running.confirmed.is_some()

@@ -130,14 +130,14 @@ impl Attempt {
     }
 }
 
-fn rule_of(cx: &mut RequestContext, running: &InFlightRequest, to: NodeId) -> Result<Rule, StoreError> {
+fn rule_of(cx: &RequestContext, running: &InFlightRequest, to: NodeId) -> Rule {
     let is_owner = cx.view.is_owner(running.partition, to);
-    Ok(match running.affinity(cx)? {
+    match running.affinity(cx) {
         Affinity::Required if is_owner || running.unit.action.is_some() => Rule::Bound,
         Affinity::Preferred if is_owner => Rule::Ordered,
         _ if running.needs.is_read() => Rule::Hedged,
         _ => Rule::Free,
-    })
+    }
 }
 
 /// Returns the time at which a request leaves a first owner that it cannot reach, even before the takeover. A removal is
@@ -176,7 +176,7 @@ impl Coordinator {
         running: &mut InFlightRequest,
         to: NodeId,
     ) -> Result<Ticket, StoreError> {
-        let (now_us, sequence, rule) = (cx.now.mono_us, self.ticket(), rule_of(cx, running, to)?);
+        let (now_us, sequence, rule) = (cx.now.mono_us, self.ticket(), rule_of(cx, running, to));
         let until_us = self.lost_us(cx, running, to);
         let Attempt { resends, lapses, .. } = running.attempt;
         running.attempt = Attempt { rule, until_us, resends, lapses, ..Attempt::default() };
@@ -369,7 +369,7 @@ impl Coordinator {
         }
         let mut tried = tried.clone();
         tried.insert(to);
-        let next = self.route(cx, running, &tried)?;
+        let next = self.route(cx, running, &tried);
         if let Some(next) = next.filter(|next| cx.view.is_owner(running.partition, *next) && self.hears(cx, *next)) {
             cx.stats.add("forward_hedges_total", 1);
             (running.stage, running.attempt.progress) = (Stage::Forwarded { to: next, tried }, Progress::Copied);
@@ -390,7 +390,7 @@ impl Coordinator {
             return self.reject_expired(cx, running);
         }
         running.request.fresh &= running.is_waited_for(cx);
-        match self.route(cx, &running, &tried)? {
+        match self.route(cx, &running, &tried) {
             Some(to) => self.forward(cx, running, to, tried),
             None => self.begin(cx, running),
         }

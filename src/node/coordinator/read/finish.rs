@@ -51,6 +51,7 @@ impl Coordinator {
             self.await_key(cx, running, Some(reads));
             return Ok(());
         }
+        self.send_overdue_bundles(cx, &running, reads.replies.iter().map(|(node, reply)| (node, &reply.context)))?;
         if abridged::needs_replies(cx, &running, &reads) {
             return self.restart(cx, running, Restart::Unconfirmed);
         }

@@ -1,28 +1,30 @@
 //! Takes a bundle (`wire::bundle`) from its arrival to its verdict.
 //!
 //! The owner confirms its copy, waits for the keys, and runs all commands in one event (`trial`). The next unit may then use the keys,
-//! while the writes replicate, in up to two [`Wave`]s. The verdict follows when each write has met its level or failed.
+//! while the writes replicate in one message for each node (`wire::together`). The verdict follows when each write has met its level or failed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::lock::Part;
-use super::moves::Moves;
-use super::trial::{Done, Ran};
+use super::lock::{Part, REPORT_AFTER_US};
+use super::overdue::Overdue;
+use super::trial::{Done, Halt, Ran};
 use crate::data::clock::Hlc;
-use crate::data::id::{NodeId, Partition};
+use crate::data::id::{Dot, NodeId, Partition};
 use crate::data::op::{Key, Op, Reply, RequestError, Response};
 use crate::node::coordinator::confirm::confirmation::Confirmation;
 use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
+use crate::node::coordinator::succession::POLL_MS;
 use crate::node::coordinator::write::build::StoredWrite;
 use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replies::{expiring_string, until_ms};
-use crate::node::script_pops::ScriptPop;
+use crate::node::script_pops::{ScriptPop, verdict_key};
 use crate::node::shortcuts::Shortcut;
+use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::bundle::{Bundle, Decline, Turn, Verdict};
 use crate::wire::codec;
@@ -34,24 +36,31 @@ pub(in crate::node::coordinator) const HEARD_US: u64 = 20_000;
 /// A shard forgets all probes once this many await their bundles. Each of those bundles then takes another round trip.
 const PROBES_MAX: usize = 4_096;
 
-/// The time at which a write of a bundle is sent to the other owners.
+/// The place to which a script's request puts the data that it removes, if it removes any.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Wave {
-    First,
-    /// The write removes data that the first wave stores elsewhere, and waits until that wave has met its level.
-    Second,
+pub(crate) enum Destination {
+    Reply,
+    /// The same command has just stored a copy, as `LMOVE` does.
+    OtherKey,
+}
+
+/// A script that has run to its end.
+pub(crate) struct Output {
+    pub reply: Bytes,
+    /// True if the reply may be the only copy of data that a later command has removed or replaced.
+    pub must_be_kept: bool,
 }
 
 /// Runs scripts on the thread of a lane.
 pub(crate) trait Interpreter: Send + Sync {
-    /// Runs the script of `call` and returns its reply. The script must stop if `request` returns `None`.
+    /// Runs the script of `call`. The script must stop if `request` returns `None`.
     fn run(
         &self,
         call: &Bytes,
         declared: &[Key],
         wall_ms: u64,
-        request: &mut dyn FnMut(Key, Op, Wave) -> Option<Response>,
-    ) -> Result<Bytes, Decline>;
+        request: &mut dyn FnMut(Key, Op, Destination) -> Option<Response>,
+    ) -> Result<Output, Halt>;
 }
 
 /// A bundle whose writes are replicating.
@@ -61,7 +70,9 @@ struct Settling {
     reply: Reply,
     /// The number of writes in flight.
     open: usize,
-    second_wave: Vec<(usize, StoredWrite)>,
+    /// The last dot of those writes, and the time at which they were sent.
+    last: Dot,
+    sent_us: u64,
     has_write_receipt: bool,
 }
 
@@ -73,7 +84,7 @@ pub(in crate::node::coordinator) struct Bundles {
     pub done: Option<Done>,
     /// Each of these has a write in flight, whose deadline is the bundle's.
     settling: BTreeMap<Ticket, Settling>,
-    pub(super) moves: Moves,
+    pub(super) overdue: Overdue,
     /// The time of arrival and the confirmation of each unit's probe.
     pub probes: BTreeMap<(Partition, u64), (u64, Confirmation)>,
     /// The time of each owner's latest reply to a unit. Other messages do not show that the owner receives any.
@@ -86,6 +97,16 @@ impl Bundles {
             self.probes.clear();
         }
         self.probes.entry(name).or_insert((now_us, confirmation));
+    }
+
+    pub(super) fn has_settling(&self) -> bool {
+        !self.settling.is_empty()
+    }
+
+    /// Returns the last dot of the partition's bundles that were sent before `at_us`, and still await their level.
+    pub(super) fn last_sent_before(&self, partition: Partition, at_us: u64) -> Option<Dot> {
+        let early = self.settling.values().take_while(|settling| settling.sent_us < at_us);
+        early.filter(|settling| settling.running.partition == partition).map(|settling| settling.last).last()
     }
 
     pub fn take_settling(&mut self) -> impl Iterator<Item = Box<InFlightRequest>> + use<> {
@@ -184,74 +205,86 @@ impl Coordinator {
         }
         // The driver of a transaction repeats its commands only after the lease or the whole timeout.
         let is_early = cx.now.mono_us.saturating_sub(running.started_us) < running.request.timeout_us / 4;
-        let may_run = is_confirmed
-            && running.request.fresh
+        let may_run = running.request.fresh
             && (running.is_sole() || is_early)
             && running.undecided.is_none()
             && running.bounded.is_none()
             && cx.replica.shortcuts.allows(Shortcut::UnitCall);
-        let tried = if may_run { self.try_bundle(cx, &running)? } else { Err(Decline::NotNow) };
-        let Ran { reply, receipt, writes, second_wave } = match tried {
-            Ok(ran) => ran,
-            Err(reason) => return self.decline(cx, running, reason),
-        };
-        cx.stats.add("bundles_total", 1);
-        self.list_pops(cx, &running, &writes)?;
-        if let (Turn::Held { lock_id, .. }, Some(bundle)) = (turn, running.bundle()) {
-            let last_uses = bundle.work.commands().iter().filter(|command| command.releases);
-            last_uses.for_each(|command| self.units.release(&command.key, lock_id, cx.now.mono_us));
+        let Confirmation::Given(confirmed) = &running.confirmation else { return self.decline(cx, running, Decline::NotNow) };
+        self.send_overdue_bundles(cx, &running, confirmed.contexts())?;
+        match if may_run { self.try_bundle(cx, &running)? } else { Err(Halt::Declined(Decline::NotNow)) } {
+            Ok(ran) => self.settle_bundle(cx, running, ran),
+            Err(halt) => self.retry_bundle(cx, running, halt),
         }
-        if let Some((_, first)) = writes.first()
-            && second_wave.is_empty()
-            && writes.iter().all(|(_, write)| write.running.may_reply_to_zone())
-        {
-            first.running.reply_to_zone(cx, &reply);
+    }
+
+    /// Lets a bundle that was rolled back try again if the cause will pass, and otherwise declines it. A unit that holds keys must
+    /// not wait for further ones here, because its driver could not find a deadlock.
+    fn retry_bundle(
+        &mut self,
+        cx: &mut RequestContext,
+        mut running: Box<InFlightRequest>,
+        halt: Halt,
+    ) -> Result<(), StoreError> {
+        let is_free = running.bundle().is_some_and(|bundle| matches!(bundle.turn, Turn::Free { .. }));
+        let may_wait = cx.now.mono_us < running.started_us + REPORT_AFTER_US.min(running.request.timeout_us / 5);
+        match halt {
+            Halt::Held(key) if is_free => {
+                running.request.key = key;
+                self.wait_for_key(cx, running);
+            }
+            Halt::Busy if may_wait => self.delay(cx, running, POLL_MS),
+            // The node may have stalled. A script that is slow by itself runs out of time again.
+            Halt::OutOfTime if !std::mem::replace(&mut running.unit.was_out_of_time, true) => self.delay(cx, running, 1),
+            Halt::OutOfTime => return self.decline(cx, running, Decline::Unfit),
+            Halt::Held(_) | Halt::Busy => return self.decline(cx, running, Decline::NotNow),
+            Halt::Declined(reason) => return self.decline(cx, running, reason),
+        }
+        Ok(())
+    }
+
+    /// Replicates the writes of a bundle that has run, or answers it if it has none.
+    fn settle_bundle(
+        &mut self,
+        cx: &mut RequestContext,
+        mut running: Box<InFlightRequest>,
+        Ran { reply, kept, receipt, writes, last }: Ran,
+    ) -> Result<(), StoreError> {
+        cx.stats.add("bundles_total", 1);
+        if let Some(Bundle { turn: Turn::Held { lock_id, .. }, work }) = running.bundle() {
+            let last_uses = work.commands().iter().filter(|command| command.releases);
+            last_uses.for_each(|command| self.units.release(&command.key, *lock_id, cx.now.mono_us));
         }
         running.receipt = receipt.unwrap_or(running.receipt);
-        let ticket = self.ticket();
-        if writes.is_empty() || cx.options.planted == InjectedBug::DeferredWritesUnawaited {
+        let Some((_, first)) = writes.first() else { return self.finish(cx, running, Ok(reply)) };
+        let (partition, records) = (running.partition, records(cx, &running, &writes, kept));
+        // One write is whole by itself, and can share a message with those of other requests.
+        let is_joined = writes.len() + records.len() > 1
+            && cx.view.has(Capability::WholeBundles)
+            && cx.options.planted != InjectedBug::RemovalsOvertakeCopies;
+        let earlier = is_joined.then(|| cx.out.set_aside());
+        for (key, value, until_ms) in records {
+            let record = cx.replica.build_delta(cx.overlay, cx.now, &key, None, false, Hlc(0), |dots| {
+                expiring_string(dots, value, until_ms)
+            })?;
+            self.spread(cx, &running, record)?;
+        }
+        if writes.iter().all(|(_, write)| write.running.may_reply_to_zone()) {
+            first.running.reply_to_zone(cx, &reply);
+        }
+        let bundle = self.ticket();
+        if cx.options.planted == InjectedBug::DeferredWritesUnawaited {
             self.finish(cx, running, Ok(reply))?;
         } else {
             running.stage = Stage::Settling;
-            let sources = second_wave.iter().map(|(_, write)| write.running.request.key.clone()).collect();
-            self.bundles.moves.begin((running.partition, ticket), sources, cx.now.mono_us);
-            let settling = Settling { running, reply, open: writes.len(), second_wave, has_write_receipt: false };
-            self.bundles.settling.insert(ticket, settling);
+            let (open, sent_us) = (writes.len(), cx.now.mono_us);
+            self.bundles.settling.insert(bundle, Settling { running, reply, open, last, sent_us, has_write_receipt: false });
         }
-        self.send_wave(cx, ticket, writes)
-    }
-
-    /// Stores the list of a script's pops, and sends it ahead of them.
-    fn list_pops(
-        &mut self,
-        cx: &mut RequestContext,
-        bundle: &InFlightRequest,
-        writes: &[(usize, StoredWrite)],
-    ) -> Result<(), StoreError> {
-        let mut pops =
-            writes.iter().filter(|(_, write)| write.has_popped()).map(|(_, write)| &write.running.request).peekable();
-        let op_id = bundle.request.op_id.filter(|_| bundle.bundle().is_some_and(Bundle::is_script));
-        let Some((first, op_id)) = pops.peek().zip(op_id) else { return Ok(()) };
-        let (key, until_ms) =
-            (ScriptPop::list_key(&bundle.request.key, op_id), until_ms(first, cx.options, cx.now.wall_ms));
-        let pops =
-            Vec::from_iter(pops.map(|pop| ScriptPop { key: pop.key.clone(), op: pop.op.clone(), op_id: pop.op_id }));
-        let list = cx.replica.build_delta(cx.overlay, cx.now, &key, None, false, Hlc(0), |dots| {
-            expiring_string(dots, codec::encode(&pops), until_ms)
-        })?;
-        self.spread(cx, bundle, list)
-    }
-
-    fn send_wave(
-        &mut self,
-        cx: &mut RequestContext,
-        bundle: Ticket,
-        writes: Vec<(usize, StoredWrite)>,
-    ) -> Result<(), StoreError> {
         for (index, mut write) in writes {
             write.running.unit.part = Part::Replicating { bundle, index };
             self.send_stored(cx, write)?;
         }
+        earlier.into_iter().for_each(|earlier| cx.out.send_together(earlier, partition));
         Ok(())
     }
 
@@ -290,21 +323,9 @@ impl Coordinator {
                 Verdict::Declined(_) => {}
             }
             settling.reply = verdict.to_reply();
-            if !settling.second_wave.is_empty() {
-                self.bundles.moves.limit();
-            }
-            // Anti-entropy delivers these removals along with the copies, so their keyspace events are due.
-            for (_, mut write) in std::mem::take(&mut settling.second_wave) {
-                cx.out.notices.append(&mut write.running.notices);
-            }
+            self.bundles.overdue.note_failure(settling.running.partition, settling.last);
         }
         settling.open -= 1;
-        if settling.open == 0 && !settling.second_wave.is_empty() {
-            let writes = std::mem::take(&mut settling.second_wave);
-            settling.open = writes.len();
-            self.bundles.moves.end((settling.running.partition, bundle));
-            return self.send_wave(cx, bundle, writes);
-        }
         if settling.open == 0
             && let Some(Settling { running, reply, .. }) = self.bundles.settling.remove(&bundle)
         {
@@ -312,4 +333,25 @@ impl Coordinator {
         }
         Ok(())
     }
+}
+
+/// Returns the expiring strings from which a script's driver learns what it needs if the verdict is lost (`node::script_pops`). Each
+/// has a key, a value and an expiry. `kept` is the script's reply, if that must be kept.
+fn records(
+    cx: &RequestContext,
+    bundle: &InFlightRequest,
+    writes: &[(usize, StoredWrite)],
+    kept: Option<Bytes>,
+) -> Vec<(Key, Bytes, u64)> {
+    let op_id = bundle.request.op_id.filter(|_| bundle.bundle().is_some_and(Bundle::is_script));
+    let Some(op_id) = op_id else { return Vec::new() };
+    let (key, until_ms) = (&bundle.request.key, |request| until_ms(request, cx.options, cx.now.wall_ms));
+    let pops = writes.iter().filter(|(_, write)| write.has_popped()).map(|(_, write)| &write.running.request);
+    let list = pops.clone().next().map(|first| {
+        let pops = pops.map(|pop| ScriptPop { key: pop.key.clone(), op: pop.op.clone(), op_id: pop.op_id });
+        (ScriptPop::list_key(key, op_id), codec::encode(&Vec::from_iter(pops)), until_ms(first))
+    });
+    // A driver on this node can lose the verdict only together with its client.
+    let reply = kept.filter(|_| bundle.is_forwarded());
+    list.into_iter().chain(reply.map(|reply| (verdict_key(key, op_id), reply, until_ms(&bundle.request)))).collect()
 }

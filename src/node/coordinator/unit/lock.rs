@@ -77,6 +77,8 @@ pub struct UnitRole {
     pub(in crate::node::coordinator) part: Part,
     /// True if no driver repeats this command, so that no node needs to keep its reply.
     pub(in crate::node::coordinator) is_sent_once: bool,
+    /// True once the script of this bundle has exceeded its time in the lane.
+    pub(super) was_out_of_time: bool,
     /// The ticket under which a bundle has first waited for a key.
     arrival: Option<Ticket>,
     /// This node's last dot before it granted the lock under which this `Run` runs. Its later writes to the key are the unit's.
@@ -102,6 +104,7 @@ impl UnitRole {
             confirms,
             part: Part::None,
             is_sent_once: false,
+            was_out_of_time: false,
             arrival: None,
             before_lock: None,
         }
@@ -560,7 +563,7 @@ impl Coordinator {
         Ok(None)
     }
 
-    fn wait_for_key(&mut self, cx: &mut RequestContext, mut running: Box<InFlightRequest>) {
+    pub(super) fn wait_for_key(&mut self, cx: &mut RequestContext, mut running: Box<InFlightRequest>) {
         let ticket = self.ticket();
         running.unit.arrival.get_or_insert(ticket);
         let (lock, key) = (self.lock_of(&running), &running.request.key);

@@ -5,12 +5,12 @@
 //! `watch` detects the writes that fail a `WATCH`.
 //!
 //! `bundle` and `trial` run many commands as one request, which needs no lock if they are a whole unit. `stamps` orders the
-//! locks of transactions on several slots. `moves` keeps the copies that a script has made until other owners have them.
+//! locks of transactions on several slots. `overdue` keeps a bundle whole after its message was lost.
 
 pub(crate) mod bundle;
 pub(super) mod lock;
 pub(crate) mod lock_set;
-mod moves;
+mod overdue;
 mod routing;
 mod stamps;
 pub(crate) mod trial;

@@ -3,19 +3,19 @@
 //! Each command is an ordinary request on a confirmed copy, except that a write stops once it is stored here. If a command would have to
 //! wait, or the owners could still correct it, the trial is rolled back. No dot, row, operation ID or message then remains.
 
+use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::bundle::Wave;
+use super::bundle::Destination;
 use super::lock::Part;
 use crate::data::consistency::Receipt;
-use crate::data::id::{OpId, hash64, mix64};
+use crate::data::id::{Dot, OpId};
 use crate::data::op::{Key, Op, Reply, Request, RequestError, Response};
 use crate::node::coordinator::request::InFlightRequest;
 use crate::node::coordinator::write::build::StoredWrite;
 use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::savepoint::Savepoint;
-use crate::node::types::needs::Handling;
 use crate::ring::capability::Capability;
 use crate::ring::slot::slot;
 use crate::storage::StoreError;
@@ -39,17 +39,37 @@ pub(super) struct Ran {
     pub receipt: Option<Receipt>,
     /// Each write comes with the index of its command.
     pub writes: Vec<(usize, StoredWrite)>,
-    /// The further writes. There are none if `writes` is empty.
-    pub second_wave: Vec<(usize, StoredWrite)>,
+    /// The last dot of those writes.
+    pub last: Dot,
+    /// The reply of a script, if it must outlast the loss of the verdict.
+    pub kept: Option<Bytes>,
+}
+
+/// The reason for which a trial was rolled back.
+pub(crate) enum Halt {
+    /// Another unit holds this key, which the script has computed.
+    Held(Key),
+    /// A write in flight must end first.
+    Busy,
+    /// The script has occupied the lane for too long.
+    OutOfTime,
+    Declined(Decline),
+}
+
+impl From<Decline> for Halt {
+    fn from(reason: Decline) -> Self {
+        Self::Declined(reason)
+    }
 }
 
 enum Stop {
-    Declined(Decline),
+    Halted(Halt),
     Failed(StoreError),
 }
 
-const NOT_NOW: Stop = Stop::Declined(Decline::NotNow);
-const UNFIT: Stop = Stop::Declined(Decline::Unfit);
+const BUSY: Stop = Stop::Halted(Halt::Busy);
+const NOT_NOW: Stop = Stop::Halted(Halt::Declined(Decline::NotNow));
+const UNFIT: Stop = Stop::Halted(Halt::Declined(Decline::Unfit));
 
 struct Trial<'a> {
     coordinator: &'a mut Coordinator,
@@ -62,10 +82,9 @@ struct Trial<'a> {
     keys: SmallVec<[Key; 4]>,
     receipt: Option<Receipt>,
     writes: Vec<(usize, StoredWrite)>,
-    /// The indexes of the writes that belong to the second wave.
-    withheld: Vec<usize>,
-    /// True for a script that pops, moves or publishes. Its other removals may end a move too.
-    has_waves: bool,
+    /// The size of those writes in a message.
+    bytes: usize,
+    kept: Option<Bytes>,
 }
 
 impl Coordinator {
@@ -74,10 +93,10 @@ impl Coordinator {
         &mut self,
         cx: &mut RequestContext,
         running: &InFlightRequest,
-    ) -> Result<Result<Ran, Decline>, StoreError> {
-        let Some(bundle) = running.bundle() else { return Ok(Err(Decline::Unfit)) };
+    ) -> Result<Result<Ran, Halt>, StoreError> {
+        let Some(bundle) = running.bundle() else { return Ok(Err(Decline::Unfit.into())) };
         let (savepoint, sends) = (cx.replica.savepoint(cx.overlay, running.partition)?, cx.out.sends.len());
-        let (keys, receipt, writes, withheld) = (SmallVec::new(), None, Vec::new(), Vec::new());
+        let (keys, receipt, writes) = (SmallVec::new(), None, Vec::new());
         let mut trial = Trial {
             coordinator: self,
             bundle: running,
@@ -87,12 +106,12 @@ impl Coordinator {
             keys,
             receipt,
             writes,
-            withheld,
-            has_waves: bundle.is_script() && matches!(bundle.turn, Turn::Held { .. }),
+            bytes: 0,
+            kept: None,
         };
         let reply_max = BYTES_MAX.min(cx.options.message_bytes_max / 2);
         let reply = trial.run(cx, &bundle.work).and_then(|verdict| verdict.to_reply_within(reply_max).ok_or(UNFIT));
-        let Trial { savepoint, commands, reads, keys, receipt, mut writes, mut withheld, has_waves, .. } = trial;
+        let Trial { savepoint, commands, reads, keys, receipt, writes, kept, .. } = trial;
         debug_assert_eq!(sends, cx.out.sends.len(), "a trial must send no message");
         match reply {
             Ok(reply) => {
@@ -108,14 +127,11 @@ impl Coordinator {
                     let unused = bundle.work.keys().filter(|key| !keys.contains(*key)).count();
                     cx.stats.add("units_total", (keys.len() + unused) as u64);
                 }
-                let waits = withheld.len() < writes.len() && cx.options.planted != InjectedBug::RemovalsOvertakeCopies;
-                if has_waves {
-                    withheld.extend(later_removals(&writes));
-                }
-                let second_wave = writes.extract_if(.., |write| waits && withheld.contains(&write.0)).collect();
-                Ok(Ok(Ran { reply, receipt, writes, second_wave }))
+                let incarnation = cx.replica.incarnation;
+                let counter = cx.replica.state(cx.overlay, running.partition)?.seen.greatest(incarnation);
+                Ok(Ok(Ran { reply, receipt, writes, last: Dot { incarnation, counter }, kept }))
             }
-            Err(Stop::Declined(reason)) => {
+            Err(Stop::Halted(reason)) => {
                 let undone = writes.iter().map(|(_, write)| &write.running);
                 undone.clone().for_each(|write| self.leaning.end(write.partition, &write.provisional.dots));
                 cx.replica.roll_back(cx.overlay, savepoint, undone.filter_map(|write| write.request.op_id));
@@ -138,16 +154,15 @@ impl Trial<'_> {
         };
         let interpreter = self.coordinator.bundles.interpreter.clone().ok_or(NOT_NOW)?;
         let (wall_ms, mut stop) = (cx.now.wall_ms, None);
-        let reply = interpreter.run(call, declared, wall_ms, &mut |key, op, wave| {
+        let output = interpreter.run(call, declared, wall_ms, &mut |key, op, destination| {
             if stop.is_some() {
                 return None;
             }
-            self.run_call(cx, declared, key, op, wave).map_err(|cause| stop = Some(cause)).ok()
+            self.run_call(cx, declared, key, op, destination).map_err(|cause| stop = Some(cause)).ok()
         });
-        match stop {
-            Some(stop) => Err(stop),
-            None => Ok(Verdict::Script { reply: reply.map_err(Stop::Declined)?, failure: None }),
-        }
+        let output = stop.map_or(output.map_err(Stop::Halted), Err)?;
+        self.kept = output.must_be_kept.then(|| output.reply.clone());
+        Ok(Verdict::Script { reply: output.reply, failure: None })
     }
 
     /// Runs a command of a transaction. The driver has planned its TTL, and will read one, as of the time of sending.
@@ -155,7 +170,7 @@ impl Trial<'_> {
         let waited_ms = cx.now.mono_us.saturating_sub(self.bundle.started_us) / 1_000;
         let (mut op, delay_ms) = (command.op.clone(), if command.is_timed { waited_ms } else { 0 });
         op.expiry_mut().into_iter().for_each(|at_ms| *at_ms = at_ms.saturating_add(delay_ms));
-        let mut result = self.run_request(cx, command.key.clone(), op, command.op_id, Wave::First)?.result;
+        let mut result = self.run_request(cx, command.key.clone(), op, command.op_id, Destination::Reply)?.result;
         if let Ok(Reply::Deadline(Some(Some(at_ms)))) = &mut result {
             *at_ms = at_ms.saturating_sub(delay_ms);
         }
@@ -169,7 +184,7 @@ impl Trial<'_> {
         declared: &[Key],
         key: Key,
         op: Op,
-        wave: Wave,
+        destination: Destination,
     ) -> Result<Response, Stop> {
         let policy = |key: &Key| cx.view.policy_of(key).map(|policy| policy.prefix.clone());
         if policy(&key) != declared.first().and_then(policy) {
@@ -177,11 +192,10 @@ impl Trial<'_> {
         }
         // The bundle has already passed the locks of its declared keys, which its own unit may hold.
         if !self.coordinator.units.admits(&key, self.bundle) && !declared.contains(&key) {
-            return Err(NOT_NOW);
+            return Err(Stop::Halted(Halt::Held(key)));
         }
-        self.has_waves |= wave == Wave::Second || is_pop(&op);
-        let op_id = self.bundle.request.op_id.filter(|_| !op.is_read()).map(|id| derived(id, self.commands));
-        self.run_request(cx, key, op, op_id, wave)
+        let op_id = self.bundle.request.op_id.filter(|_| !op.is_read()).map(|id| id.of_command(self.commands));
+        self.run_request(cx, key, op, op_id, destination)
     }
 
     fn run_request(
@@ -190,11 +204,11 @@ impl Trial<'_> {
         key: Key,
         op: Op,
         op_id: Option<OpId>,
-        wave: Wave,
+        destination: Destination,
     ) -> Result<Response, Stop> {
         let (bundle, index) = (self.bundle, self.commands);
         // The owners store the reply to a pop, so that the driver can put its elements back. The pop in a move has a copy instead.
-        let remember = wave == Wave::First && is_pop(&op);
+        let remember = destination == Destination::Reply && is_pop(&op);
         if index >= COMMANDS_MAX
             || slot(&key.bytes) != slot(&bundle.request.key.bytes)
             || cx.view.is_serial(&key)
@@ -210,8 +224,10 @@ impl Trial<'_> {
         {
             return Err(UNFIT);
         }
-        if self.coordinator.busy.contains_key(&key) || op_id.is_some_and(|op_id| cx.replica.knows_recent(op_id)) {
+        if op_id.is_some_and(|op_id| cx.replica.knows_recent(op_id)) {
             return Err(NOT_NOW);
+        } else if self.coordinator.busy.contains_key(&key) {
+            return Err(BUSY);
         }
         (self.commands, self.reads) = (index + 1, self.reads + usize::from(op.is_read()));
         if !self.keys.contains(&key) {
@@ -227,12 +243,18 @@ impl Trial<'_> {
         let request = Request { consistency, timeout_us, op_id, fresh: true, remember, ..Request::new(key, op) };
         let response = match self.start(cx, request).map_err(Stop::Failed)?.ok_or(NOT_NOW)? {
             Done::Answered(response) => self.take_response(cx, response)?,
-            Done::Stored(write) => self.take_write(index, write, wave)?,
+            Done::Stored(write) => self.take_write(index, write)?,
         };
         if !cx.view.has(Capability::BundledPops) && self.writes.last().is_some_and(|(_, write)| write.has_popped()) {
             return Err(UNFIT);
         }
-        if self.savepoint.bytes_since(cx.overlay) > BYTES_MAX { Err(UNFIT) } else { Ok(response) }
+        // In separate messages, the removal could reach an owner without its copy.
+        if !cx.view.has(Capability::WholeBundles) && destination == Destination::OtherKey {
+            return Err(UNFIT);
+        }
+        // The message also needs room for the stored replies.
+        let is_too_large = self.bytes > BYTES_MAX.min(cx.options.message_bytes_max / 4);
+        if is_too_large || self.savepoint.bytes_since(cx.overlay) > BYTES_MAX { Err(UNFIT) } else { Ok(response) }
     }
 
     /// Coordinates one request. Returns `None`, and drops the request, if it has begun to wait.
@@ -274,13 +296,13 @@ impl Trial<'_> {
         Ok(response)
     }
 
-    fn take_write(&mut self, index: usize, write: StoredWrite, wave: Wave) -> Result<Response, Stop> {
+    fn take_write(&mut self, index: usize, write: StoredWrite) -> Result<Response, Stop> {
         let receipt = Receipt { unchanged: !write.has_effect(), ..Receipt::default() };
         // A write loses its confirmation if its anchor is doubtful.
         let reply = write.running.confirmed.is_some().then(|| write.reply.clone());
-        self.withheld.extend((wave == Wave::Second && write.has_effect()).then_some(index));
+        self.bytes += write.bytes();
         self.writes.push((index, write));
-        Ok(Response { result: Ok(reply.ok_or(NOT_NOW)?), receipt })
+        Ok(Response { result: Ok(reply.ok_or(BUSY)?), receipt })
     }
 }
 
@@ -293,24 +315,4 @@ impl StoredWrite {
 
 fn is_pop(op: &Op) -> bool {
     op.only_removes() && Decoded::new(op).operation(op).is_pop()
-}
-
-/// Returns the indexes of the removals that follow an addition, except a `DEL` whose key is then written again. A pop is exempt
-/// too, because its reply is stored only when it is sent.
-fn later_removals(writes: &[(usize, StoredWrite)]) -> impl Iterator<Item = usize> {
-    let later = writes.iter().skip_while(|(_, write)| write.running.request.op.only_removes());
-    later.filter_map(move |(index, write)| {
-        let request = &write.running.request;
-        let is_replaced = write.running.needs.handling == Handling::DeletesAll
-            && writes.iter().any(|(at, next)| at > index && next.running.request.key == request.key);
-        (request.op.only_removes() && write.has_effect() && !is_replaced && !write.has_popped()).then_some(*index)
-    })
-}
-
-/// Returns the operation ID of a script's request with this index. It has the time of the bundle's `id`.
-pub(crate) fn derived(id: OpId, index: usize) -> OpId {
-    let mut random = [0; 10];
-    random[2..].copy_from_slice(&mix64(hash64(&id.0) ^ index as u64).to_be_bytes());
-    random[..2].copy_from_slice(&id.0[14..]);
-    OpId::new(id.wall_ms(), random)
 }

@@ -39,6 +39,7 @@ use crate::node::types::key::deletes_key;
 use crate::node::types::mutations::Mutations;
 use crate::node::types::needs::{Handling, Placement};
 use crate::storage::StoreError;
+use crate::wire::codec;
 use crate::wire::message::{RepairRow, Scope};
 
 /// The maximum number of times that a write repeats its pre-read because a newer write arrived meanwhile. The limit
@@ -61,6 +62,17 @@ enum Change {
 impl StoredWrite {
     pub fn has_effect(&self) -> bool {
         matches!(self.change, Change::New(..))
+    }
+
+    /// Returns roughly the size of the write in a message.
+    pub fn bytes(&self) -> usize {
+        match &self.change {
+            Change::New(delta, _) => delta.bytes(),
+            Change::None(Payload::Delta(delta)) => delta.bytes(),
+            Change::None(Payload::ExistingState(state)) => {
+                codec::encoded_len(&state.rows) + state.note.as_ref().map_or(0, Delta::bytes)
+            }
+        }
     }
 }
 
@@ -209,6 +221,15 @@ impl Coordinator {
                 }
                 ProbeState::Reading(_) => {}
             }
+        }
+        if running.may_doubt_copy(cx)
+            && !running.probe.doubts_copy
+            && running.confirmed.is_none()
+            && with_expiry.deadlines().any(|(_, at_ms)| at_ms.is_some_and(|at_ms| at_ms <= wall_ms))
+            && beside.is_none()
+            && !with_expiry.is_visible(wall_ms)
+        {
+            return Ok(WriteDecision::Restart(Restart::DoubtExpiry));
         }
         // The probe took so long that the client may have retried elsewhere and issued a later write.
         if (running.probe.for_anchor || running.probe.doubts_copy && running.confirmed.is_none())

@@ -61,7 +61,6 @@ impl Coordinator {
         if let Some(keeping) = running.reply_keeping(cx) {
             self.keep_reply(cx, &mut running, &mut payload, keeping, &reply, rounds)?;
         }
-        self.send_copies_ahead(cx, &running, &payload);
         let me = cx.options.me;
         let partition = running.partition;
         if let (Origin::Peer { node, .. }, Payload::Delta(delta)) = (&running.origin, &payload)

@@ -208,16 +208,16 @@ impl UnsharedIncrements {
         let now_us = self.now_us;
         let mut built: BTreeMap<(Partition, u64, u64), (Increments, u64)> = BTreeMap::new();
         for Outgoing { to, traffic, message, .. } in sends {
-            let Message::Data { message, increments, .. } = message else { continue };
-            let Some(List { entries, peers, .. }) = self.lists.get_mut(&message.partition) else { continue };
+            let (partition, bodies) = (message.partition(), message.data_bodies());
+            let Some(List { entries, peers, .. }) = self.lists.get_mut(&partition) else { continue };
             // A background message takes another stream, and can overtake a write.
             let until_us = if *traffic == Traffic::Foreground { now_us } else { u64::MAX };
-            if entries.front().is_none_or(|first| first.due_us > until_us) || !may_carry_total(&message.body) {
+            if entries.front().is_none_or(|first| first.due_us > until_us) || !bodies.iter().any(may_carry_total) {
                 continue;
             }
             let peer = peers.entry(*to).or_default();
             let confirmed = peer.confirmed;
-            let (list, last) = built.entry((message.partition, confirmed, until_us)).or_insert_with(|| {
+            let (list, last) = built.entry((partition, confirmed, until_us)).or_insert_with(|| {
                 let first = entries.partition_point(|entry| entry.number <= confirmed);
                 let due: Vec<&Unshared> = entries.range(first..).take_while(|entry| entry.due_us <= until_us).collect();
                 let list = due.iter().map(|entry| entry.increment.clone()).collect();
@@ -226,8 +226,8 @@ impl UnsharedIncrements {
             if list.is_empty() {
                 continue;
             }
-            *increments = Some(list.clone());
-            if let Body::Replicate { ticket, .. } = message.body
+            message.increments_mut().into_iter().for_each(|increments| *increments = Some(list.clone()));
+            if let Some(&Body::Replicate { ticket, .. }) = message.main_body()
                 && peer.awaited.is_none_or(|(.., sent_us)| sent_us + CONFIRMATION_US <= now_us)
             {
                 peer.awaited = Some((ticket, *last, now_us));

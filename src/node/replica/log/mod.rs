@@ -98,7 +98,7 @@ impl Replica {
     /// eighth of that.
     ///
     /// Each page is self-contained, because no other node could supply the rest if this one lost its data between two
-    /// pages. So an entry is sent with the rest of its operation, with the entries of all other missing dots in its rows,
+    /// pages. So an entry is sent with the rest of its operation and of its bundle, with the entries of all other missing dots in its rows,
     /// and with the mutation that removed its write. The peer is told to run a full sync if one such group exceeds `whole_max`, the message size
     /// limit, or if the search would be too long.
     pub fn log_page(
@@ -218,9 +218,14 @@ impl Replica {
                     }
                     let replacing = replacements(overlay, partition, &one)?.into_iter();
                     queue.extend(replacing.filter(|(dot, _)| !have.contains(*dot) && included.insert(*dot)));
-                    // A replica that knows an operation ID answers for the whole operation when it is retried.
+                    // A replica that knows an operation ID answers for the whole operation when it is retried. The rows of one bundle
+                    // can lead to a later one, and those to the next, so only a page of limited size keeps them all whole.
+                    let follows_bundles = place == Removers::Included && bytes <= CHAIN_BYTES_MAX.min(whole_max / 2);
                     for step in [-1, 1].into_iter().filter(|_| one.op_id.is_some()) {
-                        let is_foreign = |entry: &LogEntry| entry.op_id != one.op_id;
+                        let is_foreign = |entry: &LogEntry| match entry.op_id.zip(one.op_id) {
+                            Some((theirs, own)) if follows_bundles => !theirs.shares_bundle_with(own),
+                            _ => entry.op_id != one.op_id,
+                        };
                         for other in following(dot, step) {
                             if included.contains(&other) || wanted.get(&other).is_some_and(is_foreign) {
                                 break;
@@ -352,7 +357,7 @@ pub(super) fn log_entry(overlay: &Overlay, partition: Partition, dot: Dot) -> Re
     }
 }
 
-/// Returns the dots that follow `dot` in the direction of `step`. The dots of one operation are consecutive.
+/// Returns the dots that follow `dot` in the direction of `step`. The dots of one operation or bundle are consecutive.
 fn following(dot: Dot, step: i64) -> impl Iterator<Item = Dot> {
     let next = move |dot: &Dot| Some(Dot { counter: dot.counter.checked_add_signed(step)?, ..*dot });
     std::iter::successors(next(&dot), next).take_while(|dot| dot.counter > 0)
@@ -571,6 +576,28 @@ mod tests {
         );
         let page = replica.log_page(&overlay, Partition(0), &Context::default(), 256 << 10, usize::MAX).unwrap();
         assert_eq!((page.entries.len(), page.more), (1_501, false));
+    }
+
+    #[test]
+    fn a_page_does_not_end_inside_a_bundle() {
+        let store = MemoryStore::default();
+        let mut overlay = Overlay::new(&store as &dyn Storage);
+        let mut replica = Replica::latest(Incarnation(1), 1, Objects::new(1 << 20, 0));
+        let put = Some(Put::Birth { life: Generation(0) });
+        let add = Effect { path: Path::new(Component::Member, "m"), removes: Vec::new(), put };
+        let mut dots = Vec::new();
+        for (bundle, index) in (1..=3).flat_map(|bundle| (0..4).map(move |index| (bundle, index))) {
+            let op_id = OpId::new(NOW.wall_ms, [bundle; 10]).of_command(index);
+            let key = Key::new(format!("{bundle}:{index}"));
+            dots.extend(change(&mut replica, &mut overlay, &key, Some(op_id), vec![add.clone()]));
+        }
+        // Read repair has brought a part of the second bundle.
+        let mut have: Context = [dots[5]].into_iter().collect();
+        for count in [4, 3, 4] {
+            let page = replica.log_page(&overlay, Partition(0), &have, 0, usize::MAX).unwrap();
+            assert_eq!(page.entries.len(), count);
+            page.entries.iter().for_each(|entry| _ = have.insert(entry.dot));
+        }
     }
 
     /// The mutation that removed a member can be far later in the log than its addition. Finding it must not scan an
