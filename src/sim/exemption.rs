@@ -94,7 +94,7 @@ exemptions! {
     InexactRange = "inexact_range", Manual("data-types.md", "Sorted sets");
     /// A session reads stale data of a key that its token no longer remembers exactly.
     FoldedToken = "folded_token", Manual("consistency.md", "Sessions");
-    /// A transaction or script that is not serial fails, or is not isolated.
+    /// A transaction or script that is not serial fails, is not isolated, or is applied in part after several faults.
     DefaultUnit = "default_unit", Manual("transactions-and-scripts.md", "Default transactions and scripts");
     /// A restore undoes the serial writes after its backup.
     Restore = "restore", Manual("backup.md", "Contents of a backup");

@@ -255,8 +255,8 @@ fn heal(world: &mut World, options: &SimOptions) -> u64 {
     {
         world.violate(checker, message);
     }
-    // The other families cover the final reads and the scrub, which would cost more than the rest of a timed run.
-    let is_thorough = !world.plan.is_timed();
+    // The other families cover the final reads and the scrub, which would cost more than the rest of a calm run.
+    let is_thorough = !world.plan.is_calm();
     if world.violation.is_none()
         && is_thorough
         && let Err(message) = final_reads::hold(world)

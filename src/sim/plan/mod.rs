@@ -1,6 +1,7 @@
 //! The plan of one simulator run: the cluster, the network conditions, the workload and every timed fault. It is drawn
 //! from the seed before the run starts.
 
+pub(crate) mod exact;
 mod families;
 mod levels;
 pub(crate) mod tail;
@@ -142,6 +143,8 @@ named_enum! {
         StreamMoves = "stream_moves",
         /// A consumer of the change feed keeps a mirror, in a healthy cluster or under all faults.
         Feed = "feed",
+        /// Short transactions and scripts meet one kill, cut, freeze or restart, and must be whole or absent.
+        WholeUnits = "whole_units",
     }
 }
 
@@ -299,6 +302,7 @@ impl Plan {
             Aim::Streams => usual.of_streams(&mut draw),
             Aim::StreamMoves => usual.with_moves(&mut draw).with_streams(&mut draw),
             Aim::Feed => usual.of_feed(&mut draw),
+            Aim::WholeUnits => usual.of_whole_units(&mut draw),
             Aim::Units => usual.of_units(&mut draw),
             Aim::Turns => Self { kinds: b"q", keys: 4, ..usual.of_units(&mut draw) },
             Aim::UnitMoves => Self { kinds: b"qqnr", ..usual.of_moves(&mut draw) },

@@ -14,14 +14,16 @@ pub(crate) const TIMED: u8 = b'T';
 /// The time from which clients create the keys that their commands need. The new nodes have caught up by then.
 pub(crate) const SETUP_US: u64 = 3_000_000;
 pub(crate) const LOAD_US: u64 = 4_500_000;
-const OUTAGE_US: u64 = 5_000_000;
-const AFTERMATH_US: u64 = 1_000_000;
+pub(super) const OUTAGE_US: u64 = 5_000_000;
+pub(super) const AFTERMATH_US: u64 = 1_000_000;
 /// The delay in each direction on the links of a slow node.
 pub(crate) const SLOW_LINK_US: u64 = 100_000;
 /// A shorter silence must cause no takeover.
 const TAKEOVER_US: u64 = 500_000;
 /// The most by which the nodes of a busy machine differ in the start of their stall.
 const STAGGER_US: u64 = 20_000;
+/// The time for which a node yields before the outage of its restart. [`Kind::Restart`] yields only for an odd time.
+pub(crate) const STOPPING_US: u64 = 199_999;
 
 /// What happens to a node. The released [`Kind`] cannot grow, so a plan spells each shape as one or more faults.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,6 +34,8 @@ pub(crate) enum Shape {
     ShortPause,
     Freeze,
     Kill,
+    /// The node yields, and then stops cleanly.
+    Restart,
     Isolation,
     /// The node's messages are lost, but it receives those of its peers.
     Mute,
@@ -58,7 +62,7 @@ impl Outage {
 
     /// Returns true if the node answers no peer for so long that the next owner takes over.
     pub fn removes_node(&self) -> bool {
-        self.cuts_off() || matches!(self.shape, Shape::Freeze | Shape::Kill)
+        self.cuts_off() || matches!(self.shape, Shape::Freeze | Shape::Kill | Shape::Restart)
     }
 
     /// Returns true if the node `at` is healthy, so that its clients must not notice the outage.
@@ -76,6 +80,7 @@ impl fmt::Display for Outage {
             Shape::ShortPause => write!(f, "n{node} paused briefly"),
             Shape::Freeze => write!(f, "n{node} frozen"),
             Shape::Kill => write!(f, "n{node} killed"),
+            Shape::Restart => write!(f, "n{node} stopped"),
             Shape::Isolation => write!(f, "n{node} cut off"),
             Shape::Mute => write!(f, "all links from n{node} cut one way"),
             Shape::Deaf => write!(f, "all links to n{node} cut one way"),
@@ -140,14 +145,19 @@ impl Plan {
         }
     }
 
-    /// Returns true if the clients time their commands. The world then adds no fault of its own, such as a slow fsync.
+    /// Returns true if the clients time their commands.
     pub(crate) fn is_timed(&self) -> bool {
         self.kinds.contains(&TIMED)
     }
 
-    /// Returns the outage of a timed plan, unless the shrinker has left only a part of it.
+    /// Returns the outage of a timed plan.
     pub(crate) fn outage(&self) -> Option<Outage> {
-        if !self.is_timed() {
+        self.sole_outage().filter(|_| self.is_timed())
+    }
+
+    /// Returns the outage of a calm plan, unless the shrinker has left only a part of it.
+    pub(crate) fn sole_outage(&self) -> Option<Outage> {
+        if !self.is_calm() {
             return None;
         }
         let Some((first, last)) = self.faults.first().zip(self.faults.last()) else {
@@ -159,6 +169,11 @@ impl Plan {
             (Kind::Pause, 1) => (Shape::Freeze, first.node),
             (Kind::Pause, count) if count == self.nodes => (Shape::Stall, first.node),
             (Kind::Kill, 1) => (Shape::Kill, first.node),
+            (Kind::Restart, 1) => {
+                let from_us = first.at_us + STOPPING_US;
+                let until_us = from_us + first.for_us / 2;
+                return Some(Outage { shape: Shape::Restart, node: first.node, from_us, until_us });
+            }
             (Kind::Isolate, 1) => (Shape::Isolation, first.node),
             (Kind::Slow, 1) => (Shape::Slow, first.node),
             // Either end of a one-way cut can be the node whose keys the clients prefer.
@@ -173,8 +188,12 @@ impl Plan {
     }
 }
 
-/// Returns the faults from which [`Plan::outage`] reads this outage.
-fn faults_of(Outage { shape, node, from_us, until_us }: Outage, nodes: usize, draw: &mut Random) -> Vec<Fault> {
+/// Returns the faults from which [`Plan::sole_outage`] reads this outage.
+pub(super) fn faults_of(
+    Outage { shape, node, from_us, until_us }: Outage,
+    nodes: usize,
+    draw: &mut Random,
+) -> Vec<Fault> {
     let for_us = until_us - from_us;
     let fault = |kind, node, other| Fault { at_us: from_us, kind, node, other, for_us, draw: 0 };
     let peers = (0..nodes).filter(|peer| *peer != node);
@@ -188,6 +207,10 @@ fn faults_of(Outage { shape, node, from_us, until_us }: Outage, nodes: usize, dr
         Shape::ShortPause | Shape::Freeze => vec![fault(Kind::Pause, node, node)],
         // A killed node starts again after half of its fault's time.
         Shape::Kill => vec![Fault { for_us: 2 * for_us, ..fault(Kind::Kill, node, node) }],
+        Shape::Restart => {
+            let at_us = from_us - STOPPING_US;
+            vec![Fault { at_us, for_us: 2 * for_us, draw: STOPPING_US, ..fault(Kind::Restart, node, node) }]
+        }
         Shape::Isolation => vec![fault(Kind::Isolate, node, node)],
         Shape::Mute => peers.map(|peer| fault(Kind::CutOneWay, node, peer)).collect(),
         Shape::Deaf => peers.map(|peer| fault(Kind::CutOneWay, peer, node)).collect(),
@@ -211,9 +234,16 @@ mod tests {
             let mut random = Random::new(seed);
             let mut plan = Plan::draw(&random, 0, Aim::Tail);
             assert!(plan.outage().is_some(), "seed {seed} would time no command");
-            for shape in
-                [Shape::Freeze, Shape::Kill, Shape::Isolation, Shape::Mute, Shape::Deaf, Shape::Link(2), Shape::Slow]
-            {
+            for shape in [
+                Shape::Freeze,
+                Shape::Kill,
+                Shape::Restart,
+                Shape::Isolation,
+                Shape::Mute,
+                Shape::Deaf,
+                Shape::Link(2),
+                Shape::Slow,
+            ] {
                 let outage = Outage { shape, node: 1, from_us: 5_000_000, until_us: 7_000_000 };
                 plan.faults = faults_of(outage, plan.nodes, &mut random);
                 assert_eq!(plan.outage(), Some(outage));

@@ -7,13 +7,14 @@
 //! 5. A lock has one holder, and stays expired. No transaction commits after its `WATCH` has failed.
 //! 6. No serial script loses an update. In a healthy cluster, plain scripts and transactions lose none either, do not
 //!    fail, keep the expiry of a rate limiter, and see no part of another transaction.
+//! 7. A plain transaction or script in one slot is whole or absent after one kill, restart, pause or cut.
 //!
 //! A plain write may be missing only if it was lost with every disk that held it, and a serial one only after a restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::client::Effect;
-
+use super::order::Expectation;
 use super::streams::Stream;
 use super::workloads::{COUNTER, LEDGERS, MOVED, QUEUE, key};
 use crate::data::id::{OpId, hash64};
@@ -83,8 +84,10 @@ pub(super) struct Record {
     pub overwritten: BTreeMap<(String, u64), u64>,
     /// The operation IDs of the removals that the frontends have sent.
     pub operations: Vec<OpId>,
-    /// The rounds of `order` that the coverage counter lacks.
-    pub ordered_rounds: u64,
+    /// The reads that `order` has left for the converged cluster.
+    pub expectations: Vec<Expectation>,
+    /// The coverage counters to which the world has yet to add one.
+    pub covered: Vec<&'static str>,
 }
 
 /// The history of the keys of one mode. A write is identified by its ledger and its number.
@@ -153,6 +156,11 @@ impl Record {
             let (from_us, to_us) = self.spans[&id];
             Excuse::FaultSince(from_us).applies(world, to_us) || is_lost(0, id) || is_lost(1, id)
         };
+        let may_be_split = |id: u64| {
+            let (from_us, to_us) = self.spans[&id];
+            let has_several_faults = !world.has_one_outage_at_most(from_us, to_us);
+            world.exempts_event(Exemption::DefaultUnit, to_us, has_several_faults) || is_lost(0, id) || is_lost(1, id)
+        };
         let is_counter_lost = || {
             let counter = key(Mode::Plain, COUNTER);
             world.exempts_event(
@@ -166,7 +174,7 @@ impl Record {
                 Mode::Plain => keys
                     .check_writes(is_lost)
                     .and(keys.check_jobs(repeated_pops + lost_in(QUEUE).len() + lost_in(MOVED).len()))
-                    .and(keys.check_units(is_disturbed))
+                    .and(keys.check_units(may_be_split))
                     .and(keys.check_counter(|id| is_disturbed(id) || is_counter_lost())),
                 Mode::Serial if world.was_restored => {
                     keys.check_writes(is_undone).and(keys.check_units(|_| false)).and(keys.check_counter(|_| false))

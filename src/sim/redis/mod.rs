@@ -31,6 +31,7 @@ use crate::host::runtime::SimulatedProcess;
 use crate::ring::capability::Capability;
 use crate::sim::check::latency::{self, Sample};
 use crate::sim::level_load::has_serial;
+use crate::sim::plan::exact::EXACT;
 use crate::sim::plan::tail::TIMED;
 use crate::sim::random::Random;
 use crate::sim::world::World;
@@ -50,7 +51,7 @@ pub(crate) const ORDER: u8 = b'=';
 
 /// Returns true if this letter of a plan stands for Redis clients.
 pub(crate) fn is_redis(kind: &u8) -> bool {
-    [FLUSHES, FEED, ORDER, TIMED].contains(kind) || workloads::is_redis(kind)
+    [FLUSHES, FEED, ORDER, TIMED].contains(kind) || EXACT.contains(kind) || workloads::is_redis(kind)
 }
 
 /// The frontends have finished once they have sent no request for this long. A node that recovers a pop pauses for less.
@@ -79,7 +80,7 @@ impl Redis {
     /// Returns `None` if the plan has no Redis clients.
     pub fn new(seed: u64, world: &World) -> Option<Self> {
         let plan = &world.plan;
-        plan.kinds.iter().find(|kind| workloads::is_redis(kind) || [FEED, ORDER, TIMED].contains(*kind))?;
+        plan.kinds.iter().find(|kind| is_redis(kind) && **kind != FLUSHES)?;
         let (clients, consumer, mirror, network, record, flushes, samples, frontends) = Default::default();
         let (random, now) = (Random::new(seed).fork("redis"), Now { mono_us: 0, wall_ms: 0 });
         let mut redis =
@@ -100,6 +101,7 @@ impl Redis {
             let client = redis.client();
             redis.clients.spawn(order::run(client, redis.record.clone()));
         }
+        order::start_probes(&mut redis, world);
         if plan.kinds.contains(&FLUSHES) {
             let client = redis.client();
             redis.clients.spawn(flushes::run(client, plan.hurt_us, redis.flushes.clone()));
@@ -173,9 +175,7 @@ impl Redis {
         }
         while self.clients.run(self.now) | self.consumer.run(self.now) | self.run_frontends(world) {}
         lock(&self.flushes).follow(world);
-        if let rounds @ 1.. = std::mem::take(&mut lock(&self.record).ordered_rounds) {
-            world.count("sim_rounds_ordered", rounds);
-        }
+        std::mem::take(&mut lock(&self.record).covered).into_iter().for_each(|name| world.count(name, 1));
         for line in std::mem::take(&mut lock(&self.network).lines) {
             world.trace.mark(&[world.now_us, 8, hash64(line.as_bytes())]);
             world.trace.line(|| format!("{:>10} {line}", world.now_us));
@@ -202,6 +202,10 @@ impl Redis {
         }
         let client = self.client();
         self.clients.spawn(workloads::read_final_state(client, self.record.clone()));
+        if !lock(&self.record).expectations.is_empty() {
+            let client = self.client();
+            self.clients.spawn(order::read_final_state(client, self.record.clone()));
+        }
         if !lock(&self.flushes).is_empty() {
             let client = self.client();
             self.clients.spawn(flushes::read_final_state(client, self.flushes.clone()));

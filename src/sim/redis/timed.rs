@@ -120,7 +120,7 @@ pub(super) async fn run(mut client: Client, order: Order, samples: Arc<Mutex<Vec
     lock(&samples).push(Sample { class, command, key, node, begun_us, ended_us, result });
 }
 
-async fn sleep_until(at_us: u64) {
+pub(super) async fn sleep_until(at_us: u64) {
     sleep(Duration::from_micros(at_us.saturating_sub(mono_us()))).await;
 }
 

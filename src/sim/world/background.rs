@@ -81,7 +81,7 @@ impl World {
     }
 
     fn has_random_faults(&self) -> bool {
-        !self.healed && !self.plan.is_timed()
+        !self.healed && !self.plan.is_calm()
     }
 
     /// Ingests tables and finishes their installation. Returns `None` if the node has failed or crashed instead.
@@ -162,7 +162,7 @@ impl World {
     }
 
     fn after_random(&mut self, node: usize, lane: usize, least_us: u64, what: Background) {
-        let longest_us = if self.lanes.chance(20_000) && !self.plan.is_timed() { SLOW_US } else { 2_000 };
+        let longest_us = if self.lanes.chance(20_000) && !self.plan.is_calm() { SLOW_US } else { 2_000 };
         let wait_us = least_us + self.lanes.between(1, longest_us);
         self.after(wait_us, Event::Background { node, lane, process: self.nodes[node].process, what });
     }

@@ -106,6 +106,18 @@ impl World {
     /// Like [`Self::is_healthy`], but ignores the faults that begin after `to_us`, and those from which the cluster has
     /// recovered by `from_us`.
     pub(crate) fn is_healthy_between(&self, from_us: u64, to_us: u64) -> bool {
+        self.faults_between(from_us, to_us).is_some_and(|faults| faults.is_empty())
+    }
+
+    /// Like [`Self::is_healthy_between`], but allows one kill, restart, pause or cut.
+    pub(crate) fn has_one_outage_at_most(&self, from_us: u64, to_us: u64) -> bool {
+        use Kind::{Cut, CutOneWay, Isolate, Kill, Pause, Restart, Split};
+        let faults = self.faults_between(from_us, to_us);
+        matches!(faults.as_deref(), Some([] | [Kill | Restart | Pause | Cut | CutOneWay | Isolate | Split]))
+    }
+
+    /// Returns the planned faults that disturb this time, or `None` if something else does too.
+    fn faults_between(&self, from_us: u64, to_us: u64) -> Option<Vec<Kind>> {
         let from_us = from_us.saturating_sub(RECOVERY_US);
         let end_us = |fault: &Fault| match fault.kind {
             // Timestamps stay ahead after the clock is corrected.
@@ -115,10 +127,10 @@ impl World {
             _ => fault.at_us + fault.for_us,
         };
         let fair = NetworkConditions { delay_max_us: self.plan.weather.delay_max_us, ..NetworkConditions::FAIR };
-        let has_faults = self.plan.faults.iter().any(|fault| fault.at_us <= to_us && from_us <= end_us(fault))
-            || self.plan.crash_at_turn_ppm > 0
-            || self.ghost.forgot_between(from_us, to_us);
-        !has_faults && self.plan.weather == fair && self.moves.is_none()
+        let faults = self.plan.faults.iter().filter(|fault| fault.at_us <= to_us && from_us <= end_us(fault));
+        let has_crashes = self.plan.crash_at_turn_ppm > 0 || self.ghost.forgot_between(from_us, to_us);
+        (!has_crashes && self.plan.weather == fair && self.moves.is_none())
+            .then(|| faults.map(|fault| fault.kind).collect())
     }
 
     pub(crate) fn injected_bug(&self) -> InjectedBug {

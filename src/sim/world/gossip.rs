@@ -1,5 +1,5 @@
 //! Stands for `host::gossip` and the links: the real rule of yielding, handshakes, closed ports, and the failure detector of
-//! timed plans. The other plans have the erratic detector of `network`.
+//! calm plans. The other plans have the erratic detector of `network`.
 
 use super::World;
 use super::events::Event;
@@ -9,7 +9,7 @@ use crate::node::membership::{Condition, TICK_US, Yielding};
 use crate::sim::plan::tail::SLOW_LINK_US;
 use crate::wire::counters::PARTITIONS_CURRENT;
 
-/// The time that the failure detector of a timed plan needs to declare a member down.
+/// The time that the failure detector of a calm plan needs to declare a member down.
 const DETECTION_US: u64 = 3_000_000;
 /// The shortest interval between two reports of one closed port.
 const BOUNCE_US: u64 = 25_000;
@@ -26,7 +26,7 @@ pub(super) struct Gossip {
 }
 
 struct Link {
-    /// The peer's process, and the latest time at which it was in reach. Only a timed plan updates them.
+    /// The peer's process, and the latest time at which it was in reach. Only a calm plan updates them.
     process: u64,
     reached_us: u64,
     next_bounce_us: u64,
@@ -54,7 +54,7 @@ impl World {
         self.update_yielding(at);
         for peer in self.peers_up(at) {
             self.shake_hands(at, peer);
-            if self.plan.is_timed() && self.is_reachable(at, peer) {
+            if self.plan.is_calm() && self.is_reachable(at, peer) {
                 self.detect(peer, at);
             }
         }
@@ -77,7 +77,7 @@ impl World {
         let next = (at + node.gossip.ticks) % count;
         self.update_yielding(at);
         self.send_notices(at, next);
-        if self.plan.is_timed() {
+        if self.plan.is_calm() {
             (0..count).filter(|of| *of != at).for_each(|of| self.detect(at, of));
         }
     }

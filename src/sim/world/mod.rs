@@ -563,8 +563,8 @@ impl World {
                     self.restart_cleanly(node, down_us);
                 }
             }
-            // A timed plan has the failure detector of `gossip`.
-            Event::Notice { .. } if self.plan.is_timed() => {}
+            // A calm plan has the failure detector of `gossip`.
+            Event::Notice { .. } if self.plan.is_calm() => {}
             Event::Notice { at, of, forced } => self.notice(at, of, forced),
             Event::Fault(fault) => {
                 if !self.healed {

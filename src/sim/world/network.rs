@@ -158,7 +158,7 @@ impl World {
         self.trace.line(|| format!("{:>10} {at} believes {of} is {}", self.now_us, if up { "up" } else { "down" }));
         let view = self.view_of(at);
         self.push_input(at, Input::News(News::View(view)));
-        if up && !self.plan.is_timed() && self.chaos.chance(500_000) {
+        if up && !self.plan.is_calm() && self.chaos.chance(500_000) {
             let process = self.nodes[at].process;
             let wait = self.chaos.below(500_000);
             self.after(wait, Event::Input { to: at, process, input: Input::News(News::LinkUp(self.nodes[of].id)) });

@@ -32,7 +32,7 @@ impl World {
     /// Chooses how fast a node replays its own writes after a snapshot. A slow replay is a fault, which healing ends.
     pub(super) fn draw_replay_pace(&mut self) -> ReplayPace {
         // A replay takes an owner out of its quorums, which the availability checker does not expect of a mere partition.
-        if self.plan.is_timed() || self.plan.faults.iter().all(|fault| fault.only_separates(self.plan.hurt_us)) {
+        if self.plan.is_calm() || self.plan.faults.iter().all(|fault| fault.only_separates(self.plan.hurt_us)) {
             return ReplayPace { first_pages: 8_192, pause_us: 0 };
         }
         let pause_us = if self.healed { 1_000 } else { *self.lanes.pick(&[1_000, 10_000, 30_000]) };
@@ -296,11 +296,11 @@ impl World {
         self.trace.line(|| format!("{:>10} {at} stops", self.now_us));
         self.nodes[at].pending_requests.clear();
         self.wake_frontends(self.now_us);
-        self.nodes[at].reports_closed_port = self.plan.is_timed() || self.chaos.chance(500_000);
+        self.nodes[at].reports_closed_port = self.plan.is_calm() || self.chaos.chance(500_000);
         self.announce_liveness(at);
         let id = self.nodes[at].id;
         for other in (0..self.nodes.len()).filter(|other| *other != at) {
-            if !self.plan.is_timed() && self.chaos.chance(500_000) {
+            if !self.plan.is_calm() && self.chaos.chance(500_000) {
                 let process = self.nodes[other].process;
                 let wait = self.chaos.between(100, 500_000);
                 self.after(wait, Event::Input { to: other, process, input: Input::News(News::LinkDown(id)) });

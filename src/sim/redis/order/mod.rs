@@ -1,9 +1,11 @@
-//! Checks that a healthy cluster answers as one Redis does.
+//! Checks that a cluster answers as one Redis does: without a fault here, and around one outage in the modules that use `probe`.
 //!
 //! In each round, clients of random nodes send majority writes, transactions and scripts to two keys of one slot. Their replies must
 //! have one serial order (`model`). No exemption applies, because the plan has no fault.
 
 mod model;
+mod probe;
+mod whole;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -11,17 +13,39 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use super::Redis;
 use super::check::{Excuse, Record};
 use super::client::{Client, Value};
 use crate::host::clock::mono_us;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime::sleep;
+use crate::sim::plan::exact::WHOLE;
+use crate::sim::world::World;
 use model::{Call, NULL, Request, Round, has_serial_order};
+use probe::Probe;
+pub(super) use probe::{Expectation, read_final_state};
 
 const CLIENTS: usize = 4;
 /// The number of requests that each client sends in a round.
 const REQUESTS: usize = 4;
 const PAUSE_US_MAX: u64 = 2_000;
+
+/// Starts the clients of a plan with one outage.
+pub(super) fn start_probes(redis: &mut Redis, world: &World) {
+    start(redis, world, (WHOLE, whole::PROBES), whole::run);
+}
+
+/// Runs `count` probes if the plan has the letter `kind`.
+fn start<F>(redis: &mut Redis, world: &World, (kind, count): (u8, usize), run: fn(Probe) -> F)
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    let Some(outage) = world.plan.sole_outage().filter(|_| world.plan.kinds.contains(&kind)) else { return };
+    for number in 0..count {
+        let probe = Probe::new(redis.client(), number, world, outage, redis.record.clone());
+        redis.clients.spawn(run(probe));
+    }
+}
 
 /// Runs rounds until the workload is over.
 pub(super) async fn run(mut client: Client, record: Arc<Mutex<Record>>) {
@@ -34,7 +58,7 @@ pub(super) async fn run(mut client: Client, record: Arc<Mutex<Record>>) {
         let mut calls = Vec::from_iter(join_all(racers).await.into_iter().flatten());
         calls.push(send(&mut client, &round, round.final_read(), &clock).await);
         let mut record = lock(&record);
-        record.ordered_rounds += 1;
+        record.covered.push("sim_rounds_ordered");
         if !has_serial_order(&calls) {
             calls.sort_by_key(|call| call.began);
             record.wrong_replies.push((Excuse::Never, mono_us(), format!("no serial order explains {calls:?}")));

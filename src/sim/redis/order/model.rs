@@ -23,7 +23,7 @@ const TYPES: [(&str, &[&str]); 5] = [
 const ANY_TYPE: [&str; 5] = ["DEL @", "EXPIRE @ 9000", "PERSIST @", "RENAME @ %", "RENAMENX @ %"];
 
 #[derive(Clone, Copy, Debug)]
-enum Form {
+pub enum Form {
     Command,
     Transaction,
     Script,
@@ -32,8 +32,8 @@ enum Form {
 /// One write, or the commands of one transaction or script.
 #[derive(Clone, Debug)]
 pub struct Request {
-    form: Form,
-    commands: Vec<String>,
+    pub form: Form,
+    pub commands: Vec<String>,
 }
 
 /// A request with its reply. `began` and `ended` are readings of one counter that all clients share.
@@ -48,7 +48,7 @@ pub struct Call {
 
 /// Two new keys of one slot and one data type, on which several clients race.
 pub struct Round {
-    keys: [String; 2],
+    pub keys: [String; 2],
     data_type: usize,
 }
 
@@ -81,11 +81,11 @@ impl Round {
         Request { form, commands: (0..count).map(|_| command()).collect() }
     }
 
-    /// Returns the transaction that shows the final state.
+    /// Returns the transaction that shows the final state. The null of a third key separates the contents of the two.
     pub fn final_read(&self) -> Request {
-        let templates = [TYPES[self.data_type].0, "PERSIST @"];
-        let commands = templates.into_iter().flat_map(|it| self.keys.iter().map(move |key| it.replace('@', key)));
-        Request { form: Form::Transaction, commands: commands.collect() }
+        let (read, [one, other]) = (TYPES[self.data_type].0, &self.keys);
+        let commands = [(read, one), ("GET @-", one), (read, other), ("PERSIST @", one), ("PERSIST @", other)];
+        Request { form: Form::Transaction, commands: commands.map(|(it, key)| it.replace('@', key)).into() }
     }
 
     /// Returns the inline commands that send `request`. Only the reply to the last one matters.
@@ -106,11 +106,12 @@ pub fn has_serial_order(calls: &[Call]) -> bool {
         let waiting = || calls.iter().enumerate().filter(|(at, _)| !done[*at]);
         let Some(first_end) = waiting().map(|(_, call)| call.ended).min() else { return true };
         for (at, call) in waiting().filter(|(_, call)| call.began <= first_end) {
-            let (mut done, mut keys) = (done.clone(), keys.clone());
+            let mut done = done.clone();
             done[at] = true;
-            let reply = Vec::from_iter(call.request.commands.iter().flat_map(|command| keys.run(command)));
-            if reply == call.reply && seen.insert((done.clone(), keys.clone())) {
-                open.push((done, keys));
+            for Outcome { keys, replies } in keys.outcomes(&call.request) {
+                if replies.concat() == call.reply && seen.insert((done.clone(), keys.clone())) {
+                    open.push((done.clone(), keys));
+                }
             }
         }
     }
@@ -126,7 +127,13 @@ struct Value {
 }
 
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Keys(BTreeMap<String, Value>);
+pub struct Keys(BTreeMap<String, Value>);
+
+/// The state after a request, and the reply to each of its commands.
+pub struct Outcome {
+    pub keys: Keys,
+    pub replies: Vec<Vec<String>>,
+}
 
 fn number(value: impl ToString) -> Vec<String> {
     vec![value.to_string()]
@@ -145,6 +152,13 @@ fn parse(digits: &str) -> i128 {
 }
 
 impl Keys {
+    /// Returns every result that Redis can give for `request`.
+    pub fn outcomes(&self, request: &Request) -> Vec<Outcome> {
+        let mut keys = self.clone();
+        let replies = request.commands.iter().map(|command| keys.run(command)).collect();
+        vec![Outcome { keys, replies }]
+    }
+
     fn run(&mut self, command: &str) -> Vec<String> {
         let words = Vec::from_iter(command.split(' '));
         let (name, key) = (words[0], words[1]);

@@ -2,6 +2,7 @@
 //! the method and the columns.
 
 mod cluster;
+mod exact;
 mod pipelines;
 mod pops;
 mod races;

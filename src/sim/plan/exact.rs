@@ -1,0 +1,44 @@
+//! The families whose Redis clients compare their replies with those of one Redis (`sim::redis::order`). They have the calm
+//! cluster of the family `tail`, and at most one outage.
+
+use super::tail::{AFTERMATH_US, OUTAGE_US, Outage, Shape, faults_of};
+use super::{NetworkConditions, Plan};
+use crate::sim::random::Random;
+
+/// The letter of a plan whose transactions and scripts must be whole or absent.
+pub(crate) const WHOLE: u8 = b'&';
+/// The letters of all these families.
+pub(crate) const EXACT: &[u8] = &[WHOLE];
+
+impl Plan {
+    /// Returns true if the plan has a realistic failure detector, and the world adds no fault of its own, such as a slow fsync.
+    pub(crate) fn is_calm(&self) -> bool {
+        self.is_timed() || self.kinds.iter().any(|kind| EXACT.contains(kind))
+    }
+
+    pub(super) fn of_whole_units(self, draw: &mut Random) -> Self {
+        use Shape::{Deaf, Freeze, Isolation, Kill, Link, Mute, Restart};
+        self.with_one_outage(draw, &[WHOLE], |draw, peer| {
+            let shape = *draw.pick(&[Kill, Kill, Kill, Restart, Freeze, Isolation, Mute, Deaf, Link(peer)]);
+            (shape, *draw.pick(&[2_000_000, 3_600_000]))
+        })
+    }
+
+    /// `choose` returns the shape and the length of the outage, given a peer of the failing node.
+    fn with_one_outage(
+        self,
+        draw: &mut Random,
+        kinds: &'static [u8],
+        choose: impl FnOnce(&mut Random, usize) -> (Shape, u64),
+    ) -> Self {
+        let calm = self.of_tail(draw);
+        let node = draw.below(calm.nodes as u64) as usize;
+        let peer = (node + draw.between(1, calm.nodes as u64 - 1) as usize) % calm.nodes;
+        let (shape, for_us) = choose(draw, peer);
+        let from_us = OUTAGE_US + draw.below(100_000);
+        let outage = Outage { shape, node, from_us, until_us: from_us + for_us };
+        let weather = NetworkConditions { delay_max_us: *draw.pick(&[600, 600, 5_000]), ..NetworkConditions::FAIR };
+        let faults = faults_of(outage, calm.nodes, draw);
+        Self { kinds, weather, faults, hurt_us: outage.until_us + AFTERMATH_US, ..calm }
+    }
+}
