@@ -8,19 +8,36 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const NULL: &str = "(nil)";
 const OK: &str = "OK";
 
-/// Runs each command in `ARGV`, and returns all replies.
-const SCRIPT: &str = "local replies = {} for at, line in ipairs(ARGV) do local words = {} \
-    for word in line:gmatch('%S+') do table.insert(words, word) end replies[at] = redis.pcall(unpack(words)) end return replies";
+/// The value of `$` if the first command has found nothing. [`SCRIPT`] has it too.
+const NOTHING: &str = "9";
+
+/// Runs each command in `ARGV`, and returns all replies. `$` stands for the first string in the first reply.
+const SCRIPT: &str = "local replies, found = {}, '9' for at, line in ipairs(ARGV) do local words = {} \
+    for word in line:gmatch('%S+') do table.insert(words, word == '$' and found or word) end \
+    replies[at] = redis.pcall(unpack(words)) local first = type(replies[1]) == 'table' and replies[1][1] or replies[1] \
+    if type(first) == 'string' then found = first end end return replies";
 
 /// The read of a whole key, and the writes, for each data type. `@` and `%` stand for two keys, and `#` for a digit.
 const TYPES: [(&str, &[&str]); 5] = [
     ("GET @", &["INCR @", "INCRBY @ #", "SET @ #", "SET @ # NX", "SET @ # XX", "GETSET @ #", "GETDEL @", "APPEND @ #"]),
-    ("SMEMBERS @", &["SADD @ #", "SADD @ # #", "SREM @ #"]),
+    ("SMEMBERS @", &["SADD @ #", "SADD @ # #", "SREM @ #", "SPOP @"]),
     ("HGETALL @", &["HSET @ # #", "HSETNX @ # #", "HINCRBY @ # #", "HDEL @ #"]),
     ("LRANGE @ 0 -1", &["RPUSH @ #", "LPUSH @ # #", "LPOP @", "RPOP @", "LREM @ 0 #", "RPOPLPUSH @ %"]),
     ("ZRANGE @ 0 -1 WITHSCORES", &["ZADD @ # #", "ZINCRBY @ # #", "ZREM @ #", "ZPOPMIN @"]),
 ];
 const ANY_TYPE: [&str; 5] = ["DEL @", "EXPIRE @ 9000", "PERSIST @", "RENAME @ %", "RENAMENX @ %"];
+/// For each of [`TYPES`], the scripts that pop or read an element, and then move or remove it, as job queues do.
+const JOBS: [&[&[&str]]; 5] = [
+    &[&["GETDEL @", "SET % $"], &["GET @", "SET % $", "DEL @"]],
+    &[&["SPOP @", "SADD % $"], &["SMEMBERS @", "SADD % $", "SREM @ $"]],
+    &[&["HGETALL @", "HINCRBY % $ 1", "HDEL @ $"], &["HGETALL @", "HSET % $ #", "DEL @"]],
+    &[
+        &["LPOP @", "RPUSH % $"],
+        &["LRANGE @ 0 -1", "RPUSH % $", "LREM @ 0 $"],
+        &["RPOPLPUSH @ %", "LREM @ 0 $", "RPUSH @ #"],
+    ],
+    &[&["ZPOPMIN @", "ZADD % # $"], &["ZRANGE @ 0 -1 WITHSCORES", "ZINCRBY % # $", "ZREM @ $"]],
+];
 
 #[derive(Clone, Copy, Debug)]
 pub enum Form {
@@ -59,8 +76,12 @@ impl Round {
 
     /// Draws a request. `below` returns a random number below its argument.
     pub fn draw(&self, below: &mut dyn FnMut(usize) -> usize) -> Request {
-        let (read, writes) = TYPES[self.data_type];
+        let ((read, writes), jobs) = (TYPES[self.data_type], JOBS[self.data_type]);
         let form = [Form::Command, Form::Command, Form::Transaction, Form::Script][below(4)];
+        if matches!(form, Form::Script) && below(2) == 0 {
+            let (job, first) = (jobs[below(jobs.len())], usize::from(below(4) == 0));
+            return Request { form, commands: job.iter().map(|template| self.spell(template, first, below)).collect() };
+        }
         let is_unit = !matches!(form, Form::Command);
         let count = if is_unit { 1 + below(3) } else { 1 };
         let mut command = || {
@@ -70,15 +91,20 @@ impl Round {
                 _ => writes[below(writes.len())],
             };
             let first = usize::from(below(4) == 0);
-            let words = template.split(' ').map(|word| match word {
-                "@" => self.keys[first].clone(),
-                "%" => self.keys[1 - first].clone(),
-                "#" => (1 + below(3)).to_string(),
-                word => word.to_owned(),
-            });
-            Vec::from_iter(words).join(" ")
+            self.spell(template, first, below)
         };
         Request { form, commands: (0..count).map(|_| command()).collect() }
+    }
+
+    /// Returns a command in which `@` is the key with the index `first`.
+    fn spell(&self, template: &str, first: usize, below: &mut dyn FnMut(usize) -> usize) -> String {
+        let words = template.split(' ').map(|word| match word {
+            "@" => self.keys[first].clone(),
+            "%" => self.keys[1 - first].clone(),
+            "#" => (1 + below(3)).to_string(),
+            word => word.to_owned(),
+        });
+        Vec::from_iter(words).join(" ")
     }
 
     /// Returns the transaction that shows the final state. The null of a third key separates the contents of the two.
@@ -154,9 +180,32 @@ fn parse(digits: &str) -> i128 {
 impl Keys {
     /// Returns every result that Redis can give for `request`.
     pub fn outcomes(&self, request: &Request) -> Vec<Outcome> {
-        let mut keys = self.clone();
-        let replies = request.commands.iter().map(|command| keys.run(command)).collect();
-        vec![Outcome { keys, replies }]
+        let mut outcomes = vec![Outcome { keys: self.clone(), replies: Vec::new() }];
+        for command in &request.commands {
+            for Outcome { keys, replies } in std::mem::take(&mut outcomes) {
+                let found = replies.first().and_then(|reply| reply.first()).filter(|first| first.as_str() != NULL);
+                for (keys, reply) in keys.results(&command.replace('$', found.map_or(NOTHING, String::as_str))) {
+                    let mut replies = replies.clone();
+                    replies.push(reply);
+                    outcomes.push(Outcome { keys, replies });
+                }
+            }
+        }
+        outcomes
+    }
+
+    /// Returns each possible state after one command, with the reply. Only `SPOP` has a choice.
+    fn results(mut self, command: &str) -> Vec<(Self, Vec<String>)> {
+        if let Some((key, set)) = command.strip_prefix("SPOP ").and_then(|key| self.0.get_key_value(key)) {
+            let pop = |member: &String| {
+                let mut keys = self.clone();
+                keys.run(&format!("SREM {key} {member}"));
+                (keys, vec![member.clone()])
+            };
+            return set.entries.keys().map(pop).collect();
+        }
+        let reply = self.run(command);
+        vec![(self, reply)]
     }
 
     fn run(&mut self, command: &str) -> Vec<String> {
@@ -227,6 +276,7 @@ impl Value {
                 number(value.len())
             }
             ("SMEMBERS", []) => self.entries.keys().cloned().collect(),
+            ("SPOP", []) if !exists => text(None),
             ("SADD", members) => number(members.iter().filter(|member| self.put(member, "").is_none()).count()),
             ("SREM" | "HDEL" | "ZREM", [member]) => flag(self.entries.remove(*member).is_some()),
             ("HGETALL", []) => self.entries.clone().into_iter().flat_map(<[String; 2]>::from).collect(),
@@ -268,6 +318,17 @@ mod tests {
         assert!(has_serial_order(&race("1", "2")) && has_serial_order(&race("2", "1")));
         assert!(!has_serial_order(&race("1", "1")));
         assert!(!has_serial_order(&[call(&["INCR k"], &["2"], (0, 1)), call(&["INCR k"], &["1"], (2, 3))]));
+    }
+
+    #[test]
+    fn two_scripts_take_any_two_members_but_not_the_same() {
+        let history = |one, other, taken: &[&str]| {
+            let take = |member, span| call(&["SPOP k", "SADD taken $"], &[member, "1"], span);
+            let (fill, read) = (call(&["SADD k 1 2 3"], &["3"], (0, 1)), call(&["SMEMBERS taken"], taken, (6, 7)));
+            has_serial_order(&[fill, take(one, (2, 4)), take(other, (3, 5)), read])
+        };
+        assert!(history("3", "1", &["1", "3"]) && history("1", "2", &["1", "2"]));
+        assert!(!history("3", "3", &["3"]) && !history("3", "1", &["1", "2"]));
     }
 
     #[test]

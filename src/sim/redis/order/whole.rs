@@ -86,6 +86,7 @@ fn with_elements_put_back(unit: &Request, Outcome { keys, replies }: Outcome) ->
             (_, [element]) if element == NULL => continue,
             (Some(("LPOP", key)), [element]) => format!("LPUSH {key} {element}"),
             (Some(("RPOP", key)), [element]) => format!("RPUSH {key} {element}"),
+            (Some(("SPOP", key)), [member]) => format!("SADD {key} {member}"),
             (Some(("ZPOPMIN", key)), [member, score]) => format!("ZADD {key} {score} {member}"),
             _ => continue,
         };
