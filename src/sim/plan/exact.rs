@@ -1,14 +1,16 @@
 //! The families whose Redis clients compare their replies with those of one Redis (`sim::redis::order`). They have the calm
 //! cluster of the family `tail`, and at most one outage.
 
-use super::tail::{AFTERMATH_US, OUTAGE_US, Outage, Shape, faults_of};
+use super::tail::{AFTERMATH_US, DETECTION_US, OUTAGE_US, Outage, Shape, faults_of};
 use super::{NetworkConditions, Plan};
 use crate::sim::random::Random;
 
 /// The letter of a plan whose transactions and scripts must be whole or absent.
 pub(crate) const WHOLE: u8 = b'&';
+/// The letter of a plan whose clients each have their own keys, and must get Redis's replies.
+pub(crate) const LONE: u8 = b'!';
 /// The letters of all these families.
-pub(crate) const EXACT: &[u8] = &[WHOLE];
+pub(crate) const EXACT: &[u8] = &[WHOLE, LONE];
 
 impl Plan {
     /// Returns true if the plan has a realistic failure detector, and the world adds no fault of its own, such as a slow fsync.
@@ -22,6 +24,13 @@ impl Plan {
             let shape = *draw.pick(&[Kill, Kill, Kill, Restart, Freeze, Isolation, Mute, Deaf, Link(peer)]);
             (shape, *draw.pick(&[2_000_000, 3_600_000]))
         })
+    }
+
+    pub(super) fn of_lone_clients(self, draw: &mut Random) -> Self {
+        use Shape::{Isolation, Mute, Restart};
+        let noticed_us = DETECTION_US + 1_200_000;
+        let outages = [(Restart, 500_000), (Restart, noticed_us), (Isolation, noticed_us), (Mute, noticed_us)];
+        self.with_one_outage(draw, &[LONE], |draw, _| *draw.pick(&outages))
     }
 
     /// `choose` returns the shape and the length of the outage, given a peer of the failing node.

@@ -145,6 +145,8 @@ named_enum! {
         Feed = "feed",
         /// Short transactions and scripts meet one kill, cut, freeze or restart, and must be whole or absent.
         WholeUnits = "whole_units",
+        /// Clients with keys of their own must get Redis's replies through an orderly restart, or a cut that the nodes have noticed.
+        LoneClients = "lone_clients",
     }
 }
 
@@ -303,6 +305,7 @@ impl Plan {
             Aim::StreamMoves => usual.with_moves(&mut draw).with_streams(&mut draw),
             Aim::Feed => usual.of_feed(&mut draw),
             Aim::WholeUnits => usual.of_whole_units(&mut draw),
+            Aim::LoneClients => usual.of_lone_clients(&mut draw),
             Aim::Units => usual.of_units(&mut draw),
             Aim::Turns => Self { kinds: b"q", keys: 4, ..usual.of_units(&mut draw) },
             Aim::UnitMoves => Self { kinds: b"qqnr", ..usual.of_moves(&mut draw) },

@@ -18,6 +18,8 @@ pub(super) const OUTAGE_US: u64 = 5_000_000;
 pub(super) const AFTERMATH_US: u64 = 1_000_000;
 /// The delay in each direction on the links of a slow node.
 pub(crate) const SLOW_LINK_US: u64 = 100_000;
+/// The time that the failure detector of a calm plan needs to declare a member down.
+pub(crate) const DETECTION_US: u64 = 3_000_000;
 /// A shorter silence must cause no takeover.
 const TAKEOVER_US: u64 = 500_000;
 /// The most by which the nodes of a busy machine differ in the start of their stall.

@@ -6,11 +6,9 @@ use super::events::Event;
 use crate::data::id::NodeId;
 use crate::node::event::{Event as Input, News};
 use crate::node::membership::{Condition, TICK_US, Yielding};
-use crate::sim::plan::tail::SLOW_LINK_US;
+use crate::sim::plan::tail::{DETECTION_US, SLOW_LINK_US};
 use crate::wire::counters::PARTITIONS_CURRENT;
 
-/// The time that the failure detector of a calm plan needs to declare a member down.
-const DETECTION_US: u64 = 3_000_000;
 /// The shortest interval between two reports of one closed port.
 const BOUNCE_US: u64 = 25_000;
 

@@ -129,6 +129,10 @@ impl Probe {
         lock(&self.record).covered.push(name);
     }
 
+    pub fn report(&self, message: String) {
+        lock(&self.record).wrong_replies.push((Excuse::Never, mono_us(), message));
+    }
+
     pub fn expect_now(&self, expectation: &Expectation, reply: Value) {
         expectation.check(reply, &self.record);
     }

@@ -47,3 +47,9 @@ fn a_unit_that_loses_one_of_its_keys_is_detected() {
     let finding = finding_after_deletions(Aim::WholeUnits, 900_000);
     assert!(finding.contains("is not whole or absent"), "{finding}");
 }
+
+#[test]
+fn a_reply_from_another_state_is_detected() {
+    let finding = finding_after_deletions(Aim::LoneClients, 200_000);
+    assert!(finding.contains("that Redis would not give"), "{finding}");
+}
