@@ -76,6 +76,7 @@ fn new_seeds_of_every_aim_pass() {
             ],
             Aim::WholeUnits => &["sim_units_decided", "sim_units_unknown", "sim_units_read_in_outage"],
             Aim::LoneClients => &["sim_replies_after_return"],
+            Aim::Heals => &["sim_keys_read_before_heal", "forward_retries_total"],
             Aim::Feed => &["sim_redis_answers"],
             Aim::ListMoves => &["sim_other_answers", "sim_phase_switch"],
             Aim::SessionMoves => &["sim_session_answers", "sim_aged_answers", "sim_phase_switch"],

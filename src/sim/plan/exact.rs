@@ -9,8 +9,10 @@ use crate::sim::random::Random;
 pub(crate) const WHOLE: u8 = b'&';
 /// The letter of a plan whose clients each have their own keys, and must get Redis's replies.
 pub(crate) const LONE: u8 = b'!';
+/// The letter of a plan whose clients write only on the majority side of a cut.
+pub(crate) const HEALS: u8 = b'+';
 /// The letters of all these families.
-pub(crate) const EXACT: &[u8] = &[WHOLE, LONE];
+pub(crate) const EXACT: &[u8] = &[WHOLE, LONE, HEALS];
 
 impl Plan {
     /// Returns true if the plan has a realistic failure detector, and the world adds no fault of its own, such as a slow fsync.
@@ -31,6 +33,12 @@ impl Plan {
         let noticed_us = DETECTION_US + 1_200_000;
         let outages = [(Restart, 500_000), (Restart, noticed_us), (Isolation, noticed_us), (Mute, noticed_us)];
         self.with_one_outage(draw, &[LONE], |draw, _| *draw.pick(&outages))
+    }
+
+    pub(super) fn of_heals(self, draw: &mut Random) -> Self {
+        self.with_one_outage(draw, &[HEALS], |draw, _| {
+            (*draw.pick(&[Shape::Isolation, Shape::Mute]), *draw.pick(&[2_600_000, DETECTION_US + 2_000_000]))
+        })
     }
 
     /// `choose` returns the shape and the length of the outage, given a peer of the failing node.

@@ -147,6 +147,8 @@ named_enum! {
         WholeUnits = "whole_units",
         /// Clients with keys of their own must get Redis's replies through an orderly restart, or a cut that the nodes have noticed.
         LoneClients = "lone_clients",
+        /// Clients write on the majority side of a cut, and the heal must change none of their keys.
+        Heals = "heals",
     }
 }
 
@@ -306,6 +308,7 @@ impl Plan {
             Aim::Feed => usual.of_feed(&mut draw),
             Aim::WholeUnits => usual.of_whole_units(&mut draw),
             Aim::LoneClients => usual.of_lone_clients(&mut draw),
+            Aim::Heals => usual.of_heals(&mut draw),
             Aim::Units => usual.of_units(&mut draw),
             Aim::Turns => Self { kinds: b"q", keys: 4, ..usual.of_units(&mut draw) },
             Aim::UnitMoves => Self { kinds: b"qqnr", ..usual.of_moves(&mut draw) },

@@ -3,6 +3,7 @@
 //! In each round, clients of random nodes send majority writes, transactions and scripts to two keys of one slot. Their replies must
 //! have one serial order (`model`). No exemption applies, because the plan has no fault.
 
+mod heals;
 mod lone;
 mod model;
 mod probe;
@@ -20,7 +21,7 @@ use super::client::{Client, Value};
 use crate::host::clock::mono_us;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime::sleep;
-use crate::sim::plan::exact::{LONE, WHOLE};
+use crate::sim::plan::exact::{HEALS, LONE, WHOLE};
 use crate::sim::world::World;
 use model::{Call, NULL, Request, Round, has_serial_order};
 use probe::Probe;
@@ -35,6 +36,7 @@ const PAUSE_US_MAX: u64 = 2_000;
 pub(super) fn start_probes(redis: &mut Redis, world: &World) {
     start(redis, world, (WHOLE, whole::PROBES), whole::run);
     start(redis, world, (LONE, lone::PROBES), lone::run);
+    start(redis, world, (HEALS, heals::PROBES), heals::run);
 }
 
 /// Runs `count` probes if the plan has the letter `kind`.

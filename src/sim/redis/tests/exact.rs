@@ -53,3 +53,9 @@ fn a_reply_from_another_state_is_detected() {
     let finding = finding_after_deletions(Aim::LoneClients, 200_000);
     assert!(finding.contains("that Redis would not give"), "{finding}");
 }
+
+#[test]
+fn a_key_that_changes_after_a_heal_is_detected() {
+    let finding = finding_after_deletions(Aim::Heals, 900_000);
+    assert!(finding.contains("the heal has changed keys"), "{finding}");
+}
