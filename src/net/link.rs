@@ -66,6 +66,11 @@ pub(crate) enum Route {
 }
 
 impl Route {
+    /// Returns the priority of the route's stream. No two streams have the same.
+    pub(crate) fn priority(self) -> i32 {
+        STREAMS[self.index(STREAMS_MAX)].1
+    }
+
     /// Returns the index of the route's stream, or of its substitute on a link with only `count` streams.
     fn index(self, count: usize) -> usize {
         let substitute = match self {

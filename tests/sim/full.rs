@@ -77,6 +77,7 @@ fn new_seeds_of_every_aim_pass() {
             Aim::WholeUnits => &["sim_units_decided", "sim_units_unknown", "sim_units_read_in_outage"],
             Aim::LoneClients => &["sim_replies_after_return"],
             Aim::Heals => &["sim_keys_read_before_heal", "forward_retries_total"],
+            Aim::Bandwidth => &["sim_large_values", "sim_segments_of_large_messages", "sim_rounds_ordered"],
             Aim::Feed => &["sim_redis_answers"],
             Aim::ListMoves => &["sim_other_answers", "sim_phase_switch"],
             Aim::SessionMoves => &["sim_session_answers", "sim_aged_answers", "sim_phase_switch"],

@@ -16,10 +16,10 @@ mod admit;
 mod background;
 mod key_queues;
 mod observer;
-mod outbound;
+pub(crate) mod outbound;
 mod prefetch;
 mod scans;
-mod streams;
+pub(crate) mod streams;
 mod traced;
 mod worker;
 

@@ -228,7 +228,7 @@ fn increments_size(message: &Message, packed: &[Message]) -> usize {
 }
 
 /// Estimates the encoded size of a message, for packing frames.
-pub(super) fn encoded_size(message: &Message) -> usize {
+pub(crate) fn encoded_size(message: &Message) -> usize {
     match message.level() {
         Some(LevelBody::Writes(batch)) => return batch.writes.iter().map(|write| 64 + write.delta.bytes()).sum(),
         Some(LevelBody::Acknowledged(_)) => return 64,

@@ -24,7 +24,7 @@ pub(super) const LARGE_CLASS: Class = Class::Transfer;
 const LARGE_WRITE_BYTES: usize = bundle::BYTES_MAX;
 
 /// The streams of one batch's messages.
-pub(super) struct Streams {
+pub(crate) struct Streams {
     /// For each peer, the partitions whose writes in this batch take the stream of large writes.
     large_writes: BTreeSet<(NodeId, Partition)>,
 }

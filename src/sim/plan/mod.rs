@@ -149,6 +149,8 @@ named_enum! {
         LoneClients = "lone_clients",
         /// Clients write on the majority side of a cut, and the heal must change none of their keys.
         Heals = "heals",
+        /// Large values fill links of limited bandwidth in a healthy cluster, which must keep its serial order and its first owners.
+        Bandwidth = "bandwidth",
     }
 }
 
@@ -309,6 +311,7 @@ impl Plan {
             Aim::WholeUnits => usual.of_whole_units(&mut draw),
             Aim::LoneClients => usual.of_lone_clients(&mut draw),
             Aim::Heals => usual.of_heals(&mut draw),
+            Aim::Bandwidth => usual.of_bandwidth(&mut draw),
             Aim::Units => usual.of_units(&mut draw),
             Aim::Turns => Self { kinds: b"q", keys: 4, ..usual.of_units(&mut draw) },
             Aim::UnitMoves => Self { kinds: b"qqnr", ..usual.of_moves(&mut draw) },

@@ -13,6 +13,8 @@ use crate::sim::random::Random;
 
 /// The bytes that a connection buffers in each direction.
 const BUFFER_BYTES: usize = 64 << 10;
+/// The trace shows only this much of a command.
+const TRACED_BYTES: usize = 4 << 10;
 /// The time for which a client waits for the replies to one pipeline.
 const PATIENCE: Duration = Duration::from_secs(4);
 
@@ -142,6 +144,7 @@ impl Client {
             }
         }
         replies.resize(commands.len(), Value::Lost);
+        let commands = Vec::from_iter(commands.iter().map(|command| command.get(..TRACED_BYTES).unwrap_or(command)));
         lock(&self.network).lines.push(format!("redis {commands:?} gets {replies:?}"));
         replies
     }

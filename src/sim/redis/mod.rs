@@ -12,9 +12,11 @@ mod check;
 mod client;
 mod flush_races;
 mod flushes;
+mod large;
 mod mirror;
 mod node;
 mod order;
+mod routes;
 mod streams;
 mod timed;
 mod units;
@@ -31,7 +33,7 @@ use crate::host::runtime::SimulatedProcess;
 use crate::ring::capability::Capability;
 use crate::sim::check::latency::{self, Sample};
 use crate::sim::level_load::has_serial;
-use crate::sim::plan::exact::EXACT;
+use crate::sim::plan::exact::{EXACT, LARGE};
 use crate::sim::plan::tail::TIMED;
 use crate::sim::random::Random;
 use crate::sim::world::World;
@@ -41,6 +43,7 @@ use flushes::Flushes;
 use mirror::Mirror;
 pub(crate) use mirror::RETAIN_US;
 use node::Frontend;
+pub(crate) use routes::stream_priorities;
 
 /// The letter of a plan that adds a flushing client to its other Redis clients.
 pub(crate) const FLUSHES: u8 = b'o';
@@ -100,6 +103,13 @@ impl Redis {
         if plan.kinds.contains(&ORDER) {
             let client = redis.client();
             redis.clients.spawn(order::run(client, redis.record.clone()));
+        }
+        if plan.kinds.contains(&LARGE) {
+            let tag = redis.random.below(100);
+            for number in 0..large::VALUES {
+                let (client, key) = (redis.client(), format!("j:large:{{{tag}}}{number}"));
+                redis.clients.spawn(large::write(client, key, redis.record.clone()));
+            }
         }
         order::start_probes(&mut redis, world);
         if plan.kinds.contains(&FLUSHES) {
@@ -214,6 +224,9 @@ impl Redis {
 
     /// Compares the replies with the final state.
     pub fn check(&self, world: &World) -> Result<(), String> {
+        if world.plan.kinds.contains(&LARGE) {
+            large::check(world)?;
+        }
         lock(&self.record).check(world)?;
         lock(&self.mirror).check(world)?;
         lock(&self.flushes).check(world)

@@ -14,6 +14,11 @@ use crate::wire::control::ControlMessage;
 
 pub(super) enum Event {
     Deliver(Box<Packet>),
+    /// A link of limited bandwidth is free for its next segment.
+    Transmit {
+        from: usize,
+        to: usize,
+    },
     DeliverControl {
         to: usize,
         process: u64,

@@ -18,6 +18,7 @@ mod lanes;
 mod leaders;
 mod leases;
 pub(crate) mod level_clients;
+mod links;
 mod network;
 mod nodes;
 mod operator;
@@ -166,6 +167,8 @@ pub struct World {
     weather: NetworkConditions,
     /// `cut[from][to]` is the simulated time until which messages in that direction are dropped.
     cut: Vec<Vec<u64>>,
+    /// The link from each node to each other one, if the plan limits their bandwidth.
+    links: BTreeMap<(usize, usize), links::Link<network::Packet>>,
     clients: Vec<Client>,
     /// The tickets of the client requests that have reached a node.
     arrived: BTreeSet<u64>,
@@ -286,6 +289,7 @@ impl World {
             number: 0,
             weather: plan.weather,
             cut: vec![vec![0; count]; count],
+            links: BTreeMap::new(),
             clients,
             arrived: BTreeSet::new(),
             attempts: BTreeMap::new(),
@@ -490,6 +494,7 @@ impl World {
     fn handle(&mut self, event: Event) {
         match event {
             Event::Deliver(packet) => self.deliver(*packet),
+            Event::Transmit { from, to } => self.transmit(from, to),
             Event::DeliverControl { to, process, from, message } => {
                 if self.nodes[to].is_running() && self.nodes[to].process == process {
                     self.deliver_control(from, to, *message);

@@ -1,13 +1,15 @@
-//! The simulated network and failure detector: delays, drops and duplicates messages, and updates each node's view of
+//! The simulated network and failure detector: queues, delays, drops and duplicates messages, and updates each node's view of
 //! which peers are up.
 
 use super::World;
 use super::events::Event;
+use super::links::{Link, Segment};
 use crate::data::id::{StoreId, hash64};
 use crate::node::effects::Outgoing;
 use crate::node::event::{Event as Input, News, Received};
 use crate::node::lane::Placed;
 use crate::node::shard::Shard;
+use crate::sim::redis::stream_priorities;
 use crate::wire::codec;
 use crate::wire::message::{Body, Role};
 use crate::wire::shard_message::Message;
@@ -25,8 +27,17 @@ pub(super) struct Packet {
 }
 
 impl World {
-    /// Sends a message of the shard number `lane` of node `from`.
-    pub(super) fn send(&mut self, (from, lane): (usize, usize), Outgoing { to: id, epoch, message, .. }: Outgoing) {
+    /// Sends the messages of one batch of a node's lane.
+    pub(super) fn send_all(&mut self, sender: (usize, usize), sends: Vec<Outgoing>) {
+        let priorities = if self.plan.has_limited_links() { stream_priorities(&sends) } else { Vec::new() };
+        for (index, send) in sends.into_iter().enumerate() {
+            self.send(sender, send, priorities.get(index).copied());
+        }
+    }
+
+    /// Sends a message of the shard number `lane` of node `from`. `priority` names its stream on a link of limited bandwidth.
+    fn send(&mut self, (from, lane): (usize, usize), outgoing: Outgoing, priority: Option<i32>) {
+        let Outgoing { to: id, epoch, message, .. } = outgoing;
         let Some(to) = self.number_of(id) else { return };
         if from == to {
             return self.violate("network", format!("node {from} sends to itself: {message:?}"));
@@ -62,8 +73,27 @@ impl World {
             let wait = self.delay() + self.net.below(2_000_000);
             self.after(wait, Event::Deliver(Box::new(packet.clone())));
         }
-        let wait = self.delay() + self.link_delay_us(from, to);
-        self.after(wait, Event::Deliver(Box::new(packet)));
+        let Some(priority) = priority else {
+            let wait = self.delay() + self.link_delay_us(from, to);
+            return self.after(wait, Event::Deliver(Box::new(packet)));
+        };
+        let bytes = codec::encoded_len(&packet.message);
+        if self.links.entry((from, to)).or_insert_with(Link::idle).push(priority, bytes, packet) {
+            self.after(0, Event::Transmit { from, to });
+        }
+    }
+
+    /// Sends the next segment on a link of limited bandwidth. A cut or a crash can thus separate the messages of one batch.
+    pub(super) fn transmit(&mut self, from: usize, to: usize) {
+        let (now_us, delay_us) = (self.now_us, self.delay() + self.link_delay_us(from, to));
+        let segment = self.links.get_mut(&(from, to)).and_then(|link| link.transmit(now_us, delay_us));
+        let Some(Segment { busy_us, completed }) = segment else { return };
+        self.after(busy_us, Event::Transmit { from, to });
+        match completed {
+            Some(_) if self.cut[from][to] > now_us => self.count("sim_messages_cut", 1),
+            Some((packet, arrival_us)) => self.after(arrival_us - now_us, Event::Deliver(Box::new(packet))),
+            None => self.count("sim_segments_of_large_messages", 1),
+        }
     }
 
     /// Passes a message to its lane.

@@ -217,7 +217,7 @@ impl World {
 
     /// Carries out the effects of the shard number `lane` of node `at`.
     pub(super) fn flush(&mut self, (at, lane): (usize, usize), out: Effects) {
-        out.sends.into_iter().for_each(|send| self.send((at, lane), send));
+        self.send_all((at, lane), out.sends);
         out.own_pages.into_iter().for_each(|page| self.push_input(at, Input::OwnPage(page)));
         for (ticket, answer) in out.pages {
             self.take_page(at, ticket, answer);
@@ -292,6 +292,7 @@ impl World {
         self.collect_counts(at);
         self.nodes[at].lanes.clear();
         self.nodes[at].control = None;
+        self.links.range_mut((at, 0)..(at + 1, 0)).for_each(|(_, link)| link.clear());
         self.trace.mark(&[self.now_us, 4, at as u64]);
         self.trace.line(|| format!("{:>10} {at} stops", self.now_us));
         self.nodes[at].pending_requests.clear();

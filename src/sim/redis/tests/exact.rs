@@ -1,4 +1,4 @@
-//! Each check of `order` that has an outage detects a forged fault.
+//! Each check of the families in `plan::exact` detects a forged fault.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use crate::data::id::OpId;
 use crate::data::op::{Key, Op, Request};
 use crate::node::injected_bugs::InjectedBug;
 use crate::sim::Checks;
-use crate::sim::plan::{Aim, Plan};
+use crate::sim::plan::{Aim, Fault, Kind, Plan};
 use crate::sim::random::Random;
 use crate::sim::trace::Trace;
 use crate::sim::world::World;
@@ -58,4 +58,15 @@ fn a_reply_from_another_state_is_detected() {
 fn a_key_that_changes_after_a_heal_is_detected() {
     let finding = finding_after_deletions(Aim::Heals, 900_000);
     assert!(finding.contains("the heal has changed keys"), "{finding}");
+}
+
+#[test]
+fn a_takeover_beside_large_values_is_detected() {
+    // A node falls silent as if its probes waited behind data. One of the three is the first owner of the values.
+    let detects = |node| {
+        let faults = vec![Fault { at_us: 1_100_000, kind: Kind::Pause, node, other: node, for_us: 1_300_000, draw: 0 }];
+        let plan = Plan { faults, nodes: 3, ..Plan::draw(&Random::new(0), 0, Aim::Bandwidth) };
+        finish(start(plan)).contains("takeovers")
+    };
+    assert!((0..3).any(detects));
 }
