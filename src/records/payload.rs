@@ -16,6 +16,13 @@ use crate::data::id::hash64;
 const MAGIC: &str = "TWDUMP";
 const VERSION: &str = "1";
 
+/// The memory for one JSON value or array, with its copies in the record and in the requests that write it.
+const ITEM_BYTES: usize = 256;
+/// The memory for one JSON object. Even a single field takes a whole node of a B-tree.
+const OBJECT_BYTES: usize = 768;
+/// The number of copies that parsing and writing make of a payload's text.
+const TEXT_COPIES: usize = 4;
+
 /// The reason why a payload holds no value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub(crate) enum PayloadError {
@@ -41,24 +48,46 @@ pub(crate) fn encode(value: Value, bytes_max: usize) -> Option<Bytes> {
     (payload.len() <= bytes_max).then(|| Bytes::from(payload))
 }
 
-/// Reverses [`encode`].
-pub(crate) fn decode(payload: &[u8]) -> Result<Value, PayloadError> {
+/// Checks the version and the checksum of a payload, and returns its records.
+pub(crate) fn verify(payload: &[u8]) -> Result<Records<'_>, PayloadError> {
     let mut fields = payload.splitn(4, |byte| *byte == b':');
     if fields.next() != Some(MAGIC.as_bytes()) {
         return Err(PayloadError::Foreign);
     }
     match (fields.next(), fields.next(), fields.next()) {
         (Some(version), ..) if version != VERSION.as_bytes() => Err(PayloadError::Version),
-        (_, Some(sum), Some(records)) if sum == checksum(records).as_bytes() => {
-            parse(records).ok_or(PayloadError::Damaged)
-        }
+        (_, Some(sum), Some(records)) if sum == checksum(records).as_bytes() => Ok(Records(records)),
         _ => Err(PayloadError::Damaged),
     }
 }
 
-fn parse(records: &[u8]) -> Option<Value> {
-    let lines = std::str::from_utf8(records).ok()?.lines();
-    Value::from_records(lines.map(|line| Record::parse(line).ok()))
+/// The unparsed records of a payload.
+pub(crate) struct Records<'a>(&'a [u8]);
+
+impl Records<'_> {
+    /// Estimates the most memory that parsing the records and writing their value takes. It allocates nothing.
+    pub fn memory_bytes(&self) -> usize {
+        let (mut bytes, mut is_quoted, mut is_escaped) = (self.0.len() * TEXT_COPIES, false, false);
+        for byte in self.0 {
+            match byte {
+                // Each line is parsed on its own, so an open quote must not hide the next line.
+                b'\n' => (is_quoted, is_escaped) = (false, false),
+                _ if is_escaped => is_escaped = false,
+                b'\\' => is_escaped = is_quoted,
+                b'"' => is_quoted = !is_quoted,
+                b',' | b':' | b'[' if !is_quoted => bytes += ITEM_BYTES,
+                b'{' if !is_quoted => bytes += OBJECT_BYTES,
+                _ => {}
+            }
+        }
+        bytes
+    }
+
+    /// Returns the value that was passed to [`encode`].
+    pub fn parse(&self) -> Result<Value, PayloadError> {
+        let lines = std::str::from_utf8(self.0).map_err(|_| PayloadError::Damaged)?.lines();
+        Value::from_records(lines.map(|line| Record::parse(line).ok())).ok_or(PayloadError::Damaged)
+    }
 }
 
 #[cfg(test)]
@@ -70,6 +99,20 @@ mod tests {
     use crate::node::stream_copy::{GroupPart, Piece};
 
     const PINNED: &str = r#"TWDUMP:1:d8a2755118c52883:{"key":"","set":["a"]}"#;
+
+    fn decode(payload: &[u8]) -> Result<Value, PayloadError> {
+        verify(payload)?.parse()
+    }
+
+    #[test]
+    fn the_memory_estimate_counts_structure_only_outside_strings() {
+        for (text, items, objects) in
+            [(r#"{"set":["a","b"]}"#, 3, 1), (r#"["{[,:\",{"]"#, 1, 0), (r#"["\\",{}]"#, 2, 1), ("\"\n[{}]", 1, 1)]
+        {
+            let expected = text.len() * TEXT_COPIES + items * ITEM_BYTES + objects * OBJECT_BYTES;
+            assert_eq!(Records(text.as_bytes()).memory_bytes(), expected, "{text}");
+        }
+    }
 
     #[test]
     fn version_1_stays_readable() {

@@ -5,9 +5,10 @@ use bytes::Bytes;
 use super::prelude::*;
 use super::steps::{Batches, check_no_op_id, step};
 use super::whole_value::{self, Destination};
+use crate::api::resp::limits::memory::{self, Account, Threshold};
 use crate::data::op::{Key, Op, Reply};
 use crate::data::types::Type;
-use crate::records::payload;
+use crate::records::payload::{self, PayloadError};
 
 pub(super) const COMMANDS: &[Command] = &[
     keyed("dump", 2, READ, "generic", "Serialize a value", dump),
@@ -69,6 +70,10 @@ impl Options {
     }
 }
 
+fn bad_payload(why: PayloadError) -> String {
+    format!("ERR DUMP payload version or checksum are wrong: {why}")
+}
+
 fn restore(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     check_no_op_id(call, "a retry would find the key that the first attempt has written")?;
     let Options { replaces, is_absolute } = Options::parse(&call.arguments[4..])?;
@@ -83,8 +88,22 @@ fn restore(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         return Err(error::invalid_expire(call.name));
     }
     let has_expired = at_ms.is_some_and(|at_ms| at_ms <= now_ms);
-    let value = payload::decode(&call.arguments[3])
-        .map_err(|why| format!("ERR DUMP payload version or checksum are wrong: {why}"))?;
+    let records = payload::verify(&call.arguments[3]).map_err(bad_payload)?;
+    let (bytes, bytes_max) = (records.memory_bytes(), call.server.memory.limit());
+    if bytes > bytes_max {
+        return Err(format!(
+            "ERR the payload has too many entries: restoring it could take {bytes} bytes, but the node has {bytes_max} \
+             for client buffers (setting memory); use COPY or `tidewater import`"
+        )
+        .into());
+    }
+    // The charge precedes the check, so that concurrent commands count each other.
+    let mut account = Account::new(call.server.memory.clone());
+    account.charge(bytes);
+    if !account.allows(bytes, Threshold::Reject) {
+        return Ok(Plan::Now(error::frame(&memory::exhausted())));
+    }
+    let value = records.parse().map_err(bad_payload)?;
     let key = Key::new(call.arguments[1].clone());
     let (read, later) = (vec![(key.clone(), Op::Exists)], vec![key.bytes.clone()]);
     let to =
@@ -94,6 +113,9 @@ fn restore(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         Ok(Reply::Bool(true)) if !replaces => Plan::Now(to.occupied),
         Ok(_) if has_expired && replaces => step(to.key, Op::Delete, |_| Plan::Now(Frame::OK)),
         Ok(_) if has_expired => Plan::Now(Frame::OK),
-        Ok(_) => to.write(value, at_ms, |_| Plan::Now(Frame::OK)),
+        Ok(_) => to.write(value, at_ms, move |_| {
+            drop(account);
+            Plan::Now(Frame::OK)
+        }),
     }))
 }

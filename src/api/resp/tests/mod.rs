@@ -4,6 +4,7 @@ mod combine;
 mod failover;
 mod memory;
 mod pipeline;
+mod restore;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
