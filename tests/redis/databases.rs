@@ -198,9 +198,9 @@ fn a_flush_outlasts_its_client_and_an_outage_and_spares_later_writes() {
 
 #[test]
 fn a_client_that_asks_each_master_for_its_nodes_counts_each_key_once() {
-    let cluster = Cluster::start("");
+    let cluster = Cluster::start_with_cluster_ports();
     fill(&mut cluster.resp(1), "k", 100);
-    let report = cluster.run("redis-cli", ["--cluster", "info", cluster.address(1)], "");
+    let report = cluster.run("redis-cli", ["--cluster", "info", cluster.cluster_address(1).as_str()], "");
     assert!(report.contains("100 keys in 3 masters"), "{report}");
     assert_eq!(cluster.resp(2).line("DBSIZE"), ":100");
 }

@@ -3,8 +3,7 @@
 use crate::redis::harness::{Cluster, Resp, assert_starts, block_on, until};
 
 /// Cuts n1 off while a redis-py cluster client is connected, and returns the error that n1 then gives a plain client.
-fn fail_over(resp_settings: &str) -> String {
-    let cluster = Cluster::start_with_faults(resp_settings);
+fn fail_over(cluster: &Cluster) -> String {
     let (nodes, tls) = (cluster.nodes.local.addresses().join(","), cluster.nodes.local.tls_dir().display().to_string());
     let program = crate::common::PROGRAM;
     let cut = [program, "faults", "cut", "n1", "n2,n3", "--for", "120s", "--connect", &nodes, "--tls-dir", &tls];
@@ -21,12 +20,79 @@ fn fail_over(resp_settings: &str) -> String {
 
 #[test]
 fn cluster_clients_recover_with_the_default_error_codes() {
-    assert_starts(&fail_over(""), "-NOREPLICAS ");
+    assert_starts(&fail_over(&Cluster::start_with_faults("")), "-NOREPLICAS ");
 }
 
 #[test]
 fn cluster_clients_recover_with_retry_prefixes() {
-    assert_starts(&fail_over("retry_prefixes = true"), "-CLUSTERDOWN NOREPLICAS ");
+    assert_starts(&fail_over(&Cluster::start_with_faults("retry_prefixes = true")), "-CLUSTERDOWN NOREPLICAS ");
+}
+
+#[test]
+fn cluster_clients_recover_through_the_cluster_port() {
+    let cluster = Cluster::start_with_cluster_ports();
+    assert_starts(&fail_over(&cluster), "-NOREPLICAS ");
+    for node in [2, 3] {
+        until("the majority sees n1 as down", || cluster.resp(node).line("CLUSTER NODES").contains(",fail"));
+    }
+    // Jedis and Lettuce keep their map until they get this reply.
+    let mut stale = Resp::connect(&cluster.cluster_address(1));
+    for number in 0..20 {
+        let increment = format!("INCR moved:{number}");
+        let reply = stale.line(&increment);
+        assert_starts(&reply, "-MOVED ");
+        let target = reply.rsplit(' ').next().expect("an address");
+        assert!([2, 3].iter().any(|node| cluster.cluster_address(*node) == target), "{reply}");
+        assert_eq!(Resp::connect(target).line(&increment), ":1");
+    }
+}
+
+#[test]
+fn a_master_disconnects_the_sentinel_clients_that_asked_another_node() {
+    let cluster = Cluster::start_with_cluster_ports();
+    let (mut client, n1) = (cluster.resp(1), format!("[127.0.0.1, {}]", cluster.port(1)));
+    until("n2 names n1", || cluster.resp(2).line(ASK_MASTER) == n1);
+    cluster.operate("faults cut n1 n2,n3 --for 120s");
+    until("n1 closes the connection", || client.line("GET order") == "(end)");
+    until("n2 names another master", || cluster.resp(2).line(ASK_MASTER) != n1);
+}
+
+#[test]
+fn each_port_reports_its_mode_and_lists_each_key_once() {
+    let cluster = Cluster::start_with_cluster_ports();
+    let mut plain = cluster.patient(1);
+    for number in 0..30 {
+        assert_eq!(plain.line(&format!("SET listed:{number} x")), "+OK");
+    }
+    // A request for the map changes nothing about later scans.
+    plain.line("CLUSTER NODES");
+    assert_eq!(plain.line("KEYS listed:*").matches("listed:").count(), 30);
+    let mut masters = [1, 2, 3].map(|node| Resp::connect(&cluster.cluster_address(node)));
+    let listed = masters.iter_mut().map(|master| master.line("KEYS listed:*").matches("listed:").count());
+    assert_eq!(listed.sum::<usize>(), 30);
+    for (resp, mode) in [(&mut plain, "standalone"), (&mut masters[0], "cluster")] {
+        assert!(resp.line("INFO server").contains(&format!("redis_mode:{mode}")));
+        assert!(resp.line("HELLO").contains(&format!("mode, {mode}")));
+    }
+}
+
+/// Redisson waits for as many replicas as `connected_slaves` reports, and fails a lock if it wants some and none has it.
+#[test]
+fn a_lock_library_waits_for_no_replica_and_wait_counts_only_real_copies() {
+    let mut cluster = Cluster::start("");
+    let mut resp = cluster.patient(1);
+    for (lock, replicas) in [("healthy", ":2"), ("degraded", ":1")] {
+        if lock == "degraded" {
+            block_on(cluster.nodes.kill(3));
+            until("n1 sees n3 as down", || resp.line("CLUSTER NODES").contains(",fail"));
+        }
+        assert_starts(&resp.line("WAIT 0 0"), ":");
+        assert_starts(&resp.line("WAITAOF 0 0 0"), "-ERR unknown command 'WAITAOF'");
+        assert!(resp.line("INFO all").contains("connected_slaves:0"));
+        let script = "redis.call('HINCRBY', KEYS[1], 'holder', 1) return redis.call('PEXPIRE', KEYS[1], 30000)";
+        assert_eq!(resp.ask(&["EVAL", script, "1", lock]), ":1");
+        until("WAIT counts the live replicas", || resp.line("WAIT 2 200") == replicas);
+    }
 }
 
 #[test]
@@ -46,11 +112,12 @@ fn a_node_that_a_fallback_level_lets_serve_offers_itself() {
 #[test]
 fn a_node_with_a_fallback_level_refers_a_refused_client_to_the_other_side() {
     let cluster = Cluster::start_with_faults("");
+    cluster.resp(1).line("CLUSTER SLOTS");
     cluster.operate("policy add --prefix cart: --fallback one");
     cluster.operate("faults cut n1 n2,n3 --for 120s");
     let (mut discovery, port) = (cluster.resp(1), cluster.port(1));
     until("n1 sees its peers as down", || discovery.line("CLUSTER NODES").matches(",fail").count() == 2);
-    let mut client = cluster.resp(1).after("CLIENT SETINFO LIB-NAME some-library");
+    let mut client = cluster.resp(1);
     for number in 0..16 {
         assert_eq!(client.line(&format!("SADD cart:{number} milk")), ":1");
     }
@@ -111,7 +178,7 @@ fn a_cut_off_node_ends_the_waits_that_it_cannot_serve() {
     let mut with_settings = block(&cluster, cluster.patient(1), "BRPOP jobs 0");
     let mut with_fallback = block(&cluster, cluster.resp(1), "TW.WITH FALLBACK one -- BRPOP local 0");
     let mut after_write = block(&cluster, cluster.resp(1), "INCR count\r\nBRPOP jobs 0");
-    // A node that has served as a Sentinel disconnects more clients in place of an error.
+    // A cluster that has served as a Sentinel disconnects clients in place of an error.
     cluster.resp(1).line(ASK_MASTER);
     let mut subscriber = cluster.resp(1);
     subscriber.check(&[("SUBSCRIBE news", "[subscribe")]);

@@ -18,6 +18,8 @@ pub use crate::redis::resp::{Resp, assert_starts, op_id};
 /// on a slow and busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(90);
 pub const NODES: u16 = 3;
+/// The distance to the cluster ports. No test's RESP port is that far above another's.
+const CLUSTER_PORT_OFFSET: u16 = 10_000;
 
 /// Runs a future on a runtime that outlives every test, as the shared cluster may.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
@@ -54,6 +56,11 @@ impl Cluster {
     /// Like [`start`](Self::start), with nodes that accept injected faults.
     pub fn start_with_faults(resp_settings: &str) -> Self {
         Self::launch(NODES, |nodes| nodes.with("resp", resp_settings).with_faults()).ready()
+    }
+
+    /// Starts nodes that have cluster ports and accept injected faults.
+    pub fn start_with_cluster_ports() -> Self {
+        Self::start_with_faults(&format!("cluster_port_offset = {CLUSTER_PORT_OFFSET}"))
     }
 
     /// Like [`start`](Self::start), for settings that refuse or count connections. It opens none.
@@ -104,6 +111,11 @@ impl Cluster {
 
     pub fn port(&self, number: u16) -> &str {
         self.address(number).rsplit_once(':').expect("host:port").1
+    }
+
+    /// Returns the `host:port` of a node's cluster port.
+    pub fn cluster_address(&self, number: u16) -> String {
+        format!("127.0.0.1:{}", self.port(number).parse::<u16>().expect("a port") + CLUSTER_PORT_OFFSET)
     }
 
     pub fn resp(&self, number: u16) -> Resp {

@@ -30,8 +30,6 @@ pub struct Client {
     /// Index of the latest command in the command table, or `usize::MAX` before the first command.
     pub command: AtomicUsize,
     texts: Mutex<ClientTexts>,
-    /// True after `READONLY`, which a cluster client sends before it reads from replicas.
-    pub(super) reads_replicas: AtomicBool,
     pub(super) state: ClientState,
     pub(super) login: Login,
 }
@@ -49,12 +47,8 @@ pub struct ClientTexts {
 #[derive(Default)]
 pub(super) struct ClientState {
     namespace: AtomicU16,
-    /// True if the client is known to scan every master separately, so its scans must cover only this node's slots.
-    asks_every_master: AtomicBool,
-    /// True if the client has connected to the port for cluster clients, and so can follow a `MOVED`.
-    pub is_on_cluster_port: AtomicBool,
-    /// True once the client has sent `ROLE`, with which Sentinel clients verify their master.
-    pub has_checked_role: AtomicBool,
+    /// True if the client has connected to the port for cluster clients, and so follows a `MOVED` and scans every master.
+    is_on_cluster_port: AtomicBool,
     /// The host and port that the connection has last received as its master from this node as a Sentinel.
     pub named_master: Mutex<Option<(String, u16)>>,
     /// The number of subscriptions, indexed by [`Topic`](crate::api::resp::pubsub::Topic).
@@ -121,7 +115,6 @@ impl Client {
             active_ms: AtomicU64::new(now_ms),
             command: AtomicUsize::new(usize::MAX),
             texts: Mutex::default(),
-            reads_replicas: AtomicBool::new(false),
             state: ClientState::default(),
             login: Login::default(),
         }
@@ -179,21 +172,22 @@ impl Client {
         self.state.namespace.store(namespace.0, Ordering::Relaxed);
     }
 
-    /// Restricts the connection's key scans to the slots of which this node is the master.
-    pub(super) fn scan_own_slots(&self) {
-        self.state.asks_every_master.store(true, Ordering::Relaxed);
-    }
-
     /// Records that the client has connected to the port for cluster clients.
     pub(super) fn use_cluster_port(&self) {
-        self.scan_own_slots();
         self.state.is_on_cluster_port.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_on_cluster_port(&self) -> bool {
+        self.state.is_on_cluster_port.load(Ordering::Relaxed)
     }
 
     /// Returns the keys that the connection's key scans cover.
     pub(super) fn scope(&self) -> Scope {
-        let has_own_slots_only = self.state.asks_every_master.load(Ordering::Relaxed);
-        Scope { namespace: Some(self.namespace()), has_own_slots_only, needs_majority: false }
+        Scope {
+            namespace: Some(self.namespace()),
+            has_own_slots_only: self.is_on_cluster_port(),
+            needs_majority: false,
+        }
     }
 }
 

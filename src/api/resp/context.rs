@@ -2,7 +2,7 @@
 //! the [`Server`], and the server holds the table of commands.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -180,8 +180,6 @@ pub struct Server {
     pub(super) tick: Duration,
     pub(super) settings: ServerSettings,
     cut_off: CutOffCache,
-    /// True once a client has used this node as a Sentinel.
-    pub(super) has_sentinel_clients: AtomicBool,
     pub(super) referrals: Referrals,
     pub(super) services: Services,
     pub(super) scripts: Scripts,
@@ -225,7 +223,6 @@ impl Server {
             tick: Duration::from_secs(1),
             settings,
             cut_off: CutOffCache::default(),
-            has_sentinel_clients: AtomicBool::new(false),
             referrals: Referrals::default(),
             services: Services::default(),
             scripts: Scripts::new(settings.units, memory),
@@ -264,6 +261,16 @@ impl Server {
     /// misconfigured, or can serve at most half of the keys while the members that it cannot reach could serve them.
     pub(super) fn is_cut_off(&self, node: &dyn NodeInfo) -> bool {
         self.cut_off.get(node, &self.options.consistency)
+    }
+
+    /// Returns the mode that `INFO` and `HELLO` report. Without a cluster port, the RESP port also serves cluster clients.
+    pub(super) fn mode(&self, client: &Client) -> &'static str {
+        if self.settings.cluster_port_offset == 0 || client.is_on_cluster_port() { "cluster" } else { "standalone" }
+    }
+
+    /// Returns the distance from the RESP port to the port that `client` uses. A `MOVED` names the same kind of port.
+    pub(super) fn port_offset(&self, client: &Client) -> u16 {
+        if client.is_on_cluster_port() { self.settings.cluster_port_offset } else { 0 }
     }
 
     /// Like [`sends_clients_away`], but cheap enough for periodic checks while the node is not cut off.

@@ -81,7 +81,8 @@ pub(crate) struct ServerSettings {
     /// If true, `FLUSHDB` and `FLUSHALL` are allowed.
     pub allows_flush: bool,
     /// If not 0, every node has a second listener this many ports above its first, and the slot map names those
-    /// listeners. Only cluster clients find them, so key scans there cover only the node's own slots.
+    /// listeners. Only cluster clients find them, so key scans there cover only the node's own slots, and a node that
+    /// cannot serve replies `MOVED`.
     pub cluster_port_offset: u16,
     pub units: UnitSettings,
 }

@@ -20,10 +20,12 @@
 //! | `scan` | the namespace of a key scan; `SCAN TYPE zset` | the top bytes of the limit; the top bit of the count |
 //! | `scan` | a result of the change feed | the only key of a `ScanPage` |
 //! | `probe` | a probe of a peer's health | `Body::AskTallied` without operation IDs |
+//! | `discovery` | a member has named RESP ports to a client | `Question::Subscribers` for no pattern |
 //! | `error` | a denial, a feature that is not finalized, or invalid input | the text of `RequestError::BadConsistency` |
 
 pub(crate) mod abridged;
 mod attempt;
+pub(crate) mod discovery;
 mod error;
 pub(crate) mod expired;
 pub(crate) mod first_reply;

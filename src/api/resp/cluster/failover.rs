@@ -1,16 +1,15 @@
 //! Moves Redis cluster clients away from a node that is cut off from its peers but still reachable by clients.
 //!
 //! Cluster clients keep their slot map until a connection breaks or they get an error code that Redis defines.
-//! Tidewater's own error codes have neither effect, so three mechanisms are needed:
+//! Tidewater's own error codes have neither effect, so a cut-off node does the following:
 //!
-//! - A cut-off node hands out a slot map that names only the nodes it cannot reach ([`advertised_liveness`]).
-//! - With `resp.retry_prefixes`, errors start with `CLUSTERDOWN` or `TRYAGAIN` ([`retry_prefix`]).
-//! - Without that setting, the node closes a cluster client's connection in place of an error ([`ClusterClient`]).
+//! - It hands out a slot map that names only the nodes it cannot reach ([`advertised_liveness`]).
+//! - On the cluster port, it replies `MOVED` in place of an error (`redirect`).
+//! - With `resp.retry_prefixes`, its other errors start with `CLUSTERDOWN` or `TRYAGAIN` ([`retry_prefix`]).
+//! - Without that setting, it closes a connection to the RESP port in place of an error, if clients discover that port (`discovery`).
 
 use std::sync::Mutex;
-use std::sync::atomic::Ordering;
 
-use crate::api::resp::client_state::Client;
 use crate::api::resp::cluster::node_info::NodeInfo;
 use crate::api::resp::options::ServerSettings;
 use crate::api::resp::protocol::outcome::{Code, ErrorReply};
@@ -19,7 +18,7 @@ use crate::host::locks::lock_anyway as lock;
 use crate::node::availability::{coverage, serves};
 use crate::ring::slot;
 
-/// Number of distinct slots sampled per connection to recognize a cluster client.
+/// Number of distinct slots sampled per connection to recognize a cluster client on a departed node without a cluster port.
 const SLOTS_SAMPLED: usize = 16;
 /// A cut-off node closes a connection only if it has been open, with no write applied, for at least this long. A client
 /// that has just reconnected thus gets the real error, and one that resends its pipeline repeats no write.
@@ -141,25 +140,19 @@ pub(in crate::api::resp) fn may_be_unavailable(
         && (is_serial || !serves(&layout, &up, node.me(), nodes, consistency))
 }
 
-/// Decides whether one connection should be disconnected from a cut-off node.
-///
-/// RESP has no handshake that identifies a cluster or Sentinel client. A client that names its library or sends `ROLE`
-/// reconnects automatically. It is disconnected at once if it sends only keys that a slot map would route to this node, and
-/// otherwise after a second of errors.
+/// The history of one connection that decides whether it may be redirected or closed.
 pub(in crate::api::resp) struct ClusterClient {
     /// The first distinct slots that the connection used.
     slots: Vec<u16>,
     /// Time at which the connection was opened or last answered a write that may have been applied.
     quiet_since_ms: u64,
-    /// Time of the first rejected command since `quiet_since_ms`.
-    rejected_since_ms: Option<u64>,
     /// The slot and the time of the latest `MOVED` for an outdated slot map.
     redirected: Option<(u16, u64)>,
 }
 
 impl ClusterClient {
     pub fn new(opened_ms: u64) -> Self {
-        Self { slots: Vec::new(), quiet_since_ms: opened_ms, rejected_since_ms: None, redirected: None }
+        Self { slots: Vec::new(), quiet_since_ms: opened_ms, redirected: None }
     }
 
     pub fn slots(&self) -> &[u16] {
@@ -186,41 +179,11 @@ impl ClusterClient {
 
     /// Records the reply to a write that may have been applied.
     pub fn record_write(&mut self, now_ms: u64) {
-        (self.quiet_since_ms, self.rejected_since_ms) = (now_ms, None);
-    }
-
-    /// Records that the cut-off node rejected a command. Returns true if the connection should be closed in place of
-    /// the error, which makes the client reload its slot map and retry on another node.
-    pub fn record_rejection(&mut self, node: &dyn NodeInfo, client: &Client) -> bool {
-        let now_ms = node.wall_ms();
-        let rejected_since_ms = *self.rejected_since_ms.get_or_insert(now_ms);
-        let is_old = |since_ms: u64| now_ms.saturating_sub(since_ms) >= QUIET_MS;
-        let reconnects = client.state.has_checked_role.load(Ordering::Relaxed) || !client.texts().library.is_empty();
-        if !self.is_quiet(now_ms) || !reconnects {
-            return false;
-        }
-        match self.worst_rank(node) {
-            Some(0) => true,
-            Some(_) if client.reads_replicas.load(Ordering::Relaxed) => true,
-            // The client may have an old map, or a master that another node has named. It may also have only this
-            // address, so it first gets the real error for a while.
-            _ => is_old(rejected_since_ms),
-        }
+        self.quiet_since_ms = now_ms;
     }
 
     /// Returns true if the connection is old enough to be closed in place of an error, and has applied no recent write.
     pub fn is_quiet(&self, now_ms: u64) -> bool {
         now_ms.saturating_sub(self.quiet_since_ms) >= QUIET_MS
-    }
-
-    /// Returns the largest index that this node has in the owner lists of the sampled slots (0 is the first owner), or
-    /// `None` if it does not own all of those slots.
-    fn worst_rank(&self, node: &dyn NodeInfo) -> Option<usize> {
-        let (layout, _) = node.layout();
-        let me = layout.index_of(node.me())?;
-        let rank = |slot: &u16| {
-            node.owners(slot::partition_of_slot(*slot, layout.partitions)).iter().position(|owner| *owner == me)
-        };
-        self.slots.iter().map(rank).collect::<Option<Vec<usize>>>()?.into_iter().max()
     }
 }

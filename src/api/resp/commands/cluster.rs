@@ -116,16 +116,18 @@ fn cluster(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         }
         build(&placement, map)
     };
+    let discover = |build: &dyn Fn(&dyn NodeInfo, SlotMap) -> Frame| {
+        if call.server.settings.cluster_port_offset == 0 {
+            call.server.broker.discovery.record_answer(call.server.node());
+        }
+        describe(build)
+    };
     let frame = match (word(&call.arguments[1]).as_str(), &call.arguments[2..]) {
-        ("SLOTS", []) => describe(&slots),
-        ("SHARDS", []) => describe(&shards),
+        ("SLOTS", []) => discover(&slots),
+        ("SHARDS", []) => discover(&shards),
         ("NODES", []) => {
-            // Tools such as `redis-cli --cluster` ask each node this and then count its keys on the same connection. A
-            // library may do so on only one connection of its pool, and would then miss keys.
-            if call.session.client.texts().library.is_empty() {
-                call.session.client.scan_own_slots();
-            }
-            describe(&|facts, map: SlotMap| Frame::Verbatim(nodes(facts, &map.ranges)))
+            let trusts_map = call.session.client.is_on_cluster_port();
+            describe(&|facts, map: SlotMap| Frame::Verbatim(nodes(facts, &map, trusts_map)))
         }
         ("INFO", []) => {
             let placement = Placement::of(call.facts);
@@ -216,20 +218,20 @@ fn shards(facts: &dyn NodeInfo, SlotMap { ranges, up }: SlotMap) -> Frame {
     Frame::Array(shards.collect())
 }
 
-/// Builds the `CLUSTER NODES` reply, which lists every node as a master. Whichever members `ranges` names,
-/// the `fail` flags show which members this node really considers down.
-fn nodes(facts: &dyn NodeInfo, ranges: &[Range]) -> String {
+/// Builds the `CLUSTER NODES` reply, which lists every node as a master. The `fail` flags show which members this node
+/// considers down. If `trusts_map` is set, a member that the map offers has no such flag, because clients would not use it.
+fn nodes(facts: &dyn NodeInfo, map: &SlotMap, trusts_map: bool) -> String {
     let (layout, up) = facts.layout();
     let mut out = String::new();
     for (at, member) in layout.members.iter().enumerate() {
         let (host, port) = address(member);
-        let is_up = up.get(at) == Some(&true);
+        let is_up = up.get(at) == Some(&true) || trusts_map && map.up.get(at) == Some(&true);
         let myself = if member.id == facts.me() { "myself," } else { "" };
         let flags = format!("{myself}master{}", if is_up { "" } else { ",fail" });
         let link = if is_up { "connected" } else { "disconnected" };
         // Writing to a string cannot fail.
         let _ = write!(out, "{} {host}:{port}@{port} {flags} - 0 0 {} {link}", node_id(member.id), layout.version);
-        for range in ranges.iter().filter(|range| range.master == at) {
+        for range in map.ranges.iter().filter(|range| range.master == at) {
             let _ = match range.from == range.to {
                 true => write!(out, " {}", range.from),
                 false => write!(out, " {}-{}", range.from, range.to),

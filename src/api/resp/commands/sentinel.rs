@@ -2,8 +2,6 @@
 //!
 //! `cluster::ranking` chooses the master, and `connection::steering` announces a change.
 
-use std::sync::atomic::Ordering;
-
 use bytes::Bytes;
 
 use super::cluster::node_id;
@@ -19,8 +17,7 @@ pub const COMMANDS: &[Command] = &[
     plain("sentinel", -2, NOSCRIPT | LOADING | STALE, "cluster", "Name a live node", sentinel),
 ];
 
-fn role(call: &mut Call<'_>) -> Result<Plan, Refusal> {
-    call.session.client.state.has_checked_role.store(true, Ordering::Relaxed);
+fn role(_: &mut Call<'_>) -> Result<Plan, Refusal> {
     Ok(Plan::Now(Frame::Array(vec![Frame::text("master"), Frame::Integer(0), Frame::Array(Vec::new())])))
 }
 
@@ -64,9 +61,9 @@ fn entry(instance: &Instance, name: Frame, kind: &str, further: Vec<(&'static st
 struct Service(Vec<Instance>);
 
 impl Service {
-    /// Describes the cluster to a Sentinel client, and records that the server has such clients.
+    /// Describes the cluster to a Sentinel client, and records that the cluster has such clients.
     fn discover(call: &Call<'_>) -> Self {
-        call.server.has_sentinel_clients.store(true, Ordering::Relaxed);
+        call.server.broker.discovery.record_answer(call.server.node());
         let placement = Placement::of(call.facts);
         let sends_away = call.server.sends_away(&placement, &call.session.consistency);
         Self(rank(&placement, call.server.node().as_ref(), &call.session.client, sends_away))

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
@@ -29,7 +28,7 @@ pub const COMMANDS: &[Command] = &[
     barrier(plain("auth", -2, FREE, "connection", "Authenticate", auth)),
     plain("quit", -1, FREE | ENDS_MULTI, "connection", "Close the connection", quit),
     barrier(plain("reset", 1, FREE | ENDS_MULTI, "connection", "Reset the connection state", reset)),
-    plain("readonly", 1, LOADING | STALE | FAST, "cluster", "Accepted: every node answers reads anyway", readonly),
+    plain("readonly", 1, LOADING | STALE | FAST, "cluster", "Accepted: every node answers reads anyway", accept),
     plain("readwrite", 1, LOADING | STALE | FAST, "cluster", "Accepted: every node answers writes anyway", accept),
     plain("asking", 1, FAST, "cluster", "Accepted: no node replies ASK", accept),
     barrier(plain("wait", 3, NOSCRIPT, "generic", "Wait until replicas have the recent writes", wait)),
@@ -52,11 +51,6 @@ fn now(frame: Frame) -> Result<Plan, Refusal> {
 }
 
 fn accept(_: &mut Call<'_>) -> Result<Plan, Refusal> {
-    now(Frame::OK)
-}
-
-fn readonly(call: &mut Call<'_>) -> Result<Plan, Refusal> {
-    call.session.client.reads_replicas.store(true, Ordering::Relaxed);
     now(Frame::OK)
 }
 
@@ -120,16 +114,21 @@ fn hello(call: &mut Call<'_>) -> Result<Plan, Refusal> {
             };
         }
     }
-    let name = name.cloned();
+    let (name, mode) = (name.cloned(), call.server.mode(&call.session.client));
     if let Some((user, password)) = credentials {
-        let finish = move |session: &mut Session| Ok(finish_hello(session, version, name)?);
+        let finish = move |session: &mut Session| Ok(finish_hello(session, version, name, mode)?);
         return access::log_in(call, user.clone(), password.clone(), Box::new(finish));
     }
-    finish_hello(call.session, version, name).map(Plan::Now)
+    finish_hello(call.session, version, name, mode).map(Plan::Now)
 }
 
 /// Applies the options of `HELLO` that follow the login, and builds the reply.
-fn finish_hello(session: &mut Session, version: Version, name: Option<Bytes>) -> Result<Frame, Refusal> {
+fn finish_hello(
+    session: &mut Session,
+    version: Version,
+    name: Option<Bytes>,
+    mode: &'static str,
+) -> Result<Frame, Refusal> {
     if !session.authenticated {
         return Err("NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH \
                     <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the \
@@ -146,7 +145,7 @@ fn finish_hello(session: &mut Session, version: Version, name: Option<Bytes>) ->
         ("version", Frame::text(REDIS_VERSION)),
         ("proto", Frame::Integer(if version == Version::Three { 3 } else { 2 })),
         ("id", Frame::Integer(session.client.id as i64)),
-        ("mode", Frame::text("cluster")),
+        ("mode", Frame::text(mode)),
         ("role", Frame::text("master")),
         ("modules", Frame::Array(Vec::new())),
     ]))

@@ -238,18 +238,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if plan.is_some_and(|plan| self.lacks_memory_for(plan)) {
             return Err(memory::exhausted().into());
         }
-        self.cluster_client.record_command(style.slot);
-        let refusal = redirect::for_client(backend, style.slot, &self.cluster_client)
+        // Only without a cluster port must a departed node infer from the slots whether its client follows a redirect.
+        if self.server.settings.cluster_port_offset == 0 {
+            self.cluster_client.record_command(style.slot);
+        }
+        let offset = self.server.port_offset(&self.session.client);
+        let refusal = redirect::for_client(backend, style.slot, offset, &self.cluster_client)
             .or_else(|| self.pipeline.refusal(self.next_ticket(), style.role))
             .or_else(|| {
-                let slot =
-                    style.slot.filter(|_| self.session.client.state.is_on_cluster_port.load(Ordering::Relaxed))?;
-                redirect::for_outdated_map(
-                    backend,
-                    slot,
-                    self.server.settings.cluster_port_offset,
-                    &mut self.cluster_client,
-                )
+                let slot = style.slot.filter(|_| offset > 0)?;
+                redirect::for_outdated_map(backend, slot, offset, &mut self.cluster_client)
             })
             .or_else(|| self.pacing.shed_error().map(ErrorReply::from));
         if refusal.is_none() && matches!(plan, Some(Plan::One(_, op, _)) if op.is_read()) {

@@ -1,7 +1,5 @@
 //! Records the results of commands in the queue, and encodes them in command order.
 
-use std::sync::atomic::Ordering;
-
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::in_flight::RequestTag;
@@ -141,7 +139,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.session.client.state.guarantees.record_receipt(ticket);
                 self.session.receipt = Some((receipt, count));
             }
-            let answer = answer.map_err(|error| redirect::replace_refusal(backend, style.slot, error));
+            let offset = self.server.port_offset(&self.session.client);
+            let mut answer = answer.map_err(|error| redirect::replace_refusal(backend, style.slot, offset, error));
             let is_unavailable = answer.as_ref().is_err_and(failover::is_unavailable);
             has_written |= mutation && !is_unavailable;
             let forbids_resend = answer.is_err() && self.pipeline.forbids_resend(ticket);
@@ -149,12 +148,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 is_unavailable && !has_written && !self.pipeline.has_written() && self.should_fail_over(backend);
             if is_unavailable && self.server.is_cut_off(backend) {
                 self.server.referrals.record(&self.session.client, style.slot, fails_over, backend.wall_ms());
+                // Some libraries send their whole pipeline to the node that a `MOVED` names.
+                let slot = style.slot.filter(|_| offset > 0 && !forbids_resend);
+                if let Some(moved) = slot.and_then(|slot| redirect::to_other_side(backend, slot, offset)) {
+                    answer = Err(moved);
+                }
             }
             if fails_over {
-                tracing::debug!(
-                    peer = self.session.client.peer,
-                    "closing a cluster client's connection: node is cut off"
-                );
+                tracing::debug!(peer = self.session.client.peer, "closing a client's connection: node is cut off");
                 self.session.closing = true;
             } else if !style.silent {
                 let frame = answer.unwrap_or_else(|error| match forbids_resend {
@@ -184,15 +185,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Returns true if the connection should be closed in place of the "unavailable" error that was just dequeued.
     ///
     /// No other command may be queued, because the client would not learn whether it was applied.
-    fn should_fail_over<B: Backend>(&mut self, backend: &B) -> bool {
-        // A Sentinel client seeks a master only when it connects, and nothing marks its connections to that master.
-        let may_rediscover =
-            self.server.has_sentinel_clients.load(Ordering::Relaxed) && self.cluster_client.is_quiet(backend.wall_ms());
-        !self.server.settings.retry_prefixes
+    fn should_fail_over<B: Backend>(&self, backend: &B) -> bool {
+        self.server.broker.discovery.is_used()
+            && !self.session.client.is_on_cluster_port()
+            && !self.server.settings.retry_prefixes
             && self.queue.is_empty()
             && self.overflow.is_none()
             && self.has_default_session()
             && self.server.is_cut_off(backend)
-            && (may_rediscover || self.cluster_client.record_rejection(backend, &self.session.client))
+            && self.cluster_client.is_quiet(backend.wall_ms())
     }
 }

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::api::resp::cluster::discovery::Discovery;
 use crate::api::resp::plan::RequestOptions;
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::glob::Matcher;
@@ -81,6 +82,8 @@ pub(super) struct Broker {
     subscription_bytes: AtomicUsize,
     /// The number of subscribers that were disconnected because they read too slowly.
     pub disconnected: AtomicU64,
+    /// The other members report to it through the relay, whose recipient is the broker.
+    pub discovery: Discovery,
 }
 
 impl Broker {
@@ -131,6 +134,7 @@ fn is_match(pattern: &[u8], channel: &[u8]) -> bool {
 
 impl Subscribers for Broker {
     fn answer(&self, question: &Question) -> Audience {
+        self.discovery.receive(question);
         Audience::Counts(match question {
             Question::Deliver(publication) => vec![self.deliver(publication) as u64],
             Question::Receivers { is_sharded, channel } => vec![self.receivers(*is_sharded, channel) as u64],

@@ -30,10 +30,36 @@ fn set_with_rank(rank: u16) -> String {
     format!("SET {key} 1\r\n")
 }
 
-async fn library_client(node: &Node) -> TestClient {
-    let mut client = TestClient::with(node);
-    client.expect("CLIENT SETINFO LIB-NAME some-library\r\n", "+OK\r\n").await;
+/// Connects to a node without a cluster port that has named RESP ports to a client.
+fn discovering_client(node: &Node) -> TestClient {
+    let client = TestClient::with(node);
+    client.server.broker.discovery.record_answer(None);
     client
+}
+
+/// Returns a client of the RESP port and one of the cluster port, which is 100 above it.
+async fn clients_of_both_ports(node: &Node) -> [TestClient; 2] {
+    let settings = ServerSettings { cluster_port_offset: 100, ..ServerSettings::default() };
+    let server = Arc::new(Server::with_settings(RespOptions::default(), settings, 7001, commands::all()));
+    let mut clients = [(); 2].map(|()| TestClient::on(&server, node));
+    server.clients()[1].use_cluster_port();
+    for client in &mut clients {
+        client.expect("CLIENT SETINFO LIB-NAME some-library\r\n", "+OK\r\n").await;
+    }
+    clients
+}
+
+/// Returns all replies to `command`, and closes the connection.
+async fn last_reply(mut client: TestClient, command: &str) -> String {
+    client.expect(format!("{command}\r\nQUIT\r\n"), "").await;
+    let mut reply = String::new();
+    within(client.stream.read_to_string(&mut reply)).await.unwrap();
+    reply
+}
+
+/// Returns the `MOVED` reply to the command `set` that names `port`.
+fn moved(set: &str, port: u16) -> String {
+    format!("-MOVED {} 127.0.0.1:{port}\r\n", slot::slot(set.split(' ').nth(1).unwrap().as_bytes()))
 }
 
 fn no_replicas() -> String {
@@ -69,45 +95,69 @@ async fn a_cut_off_node_assigns_no_slots_to_itself() {
         ("NODES", "myself,master - 0 0 1 connected\n", " connected 0"),
         ("INFO", "cluster_state:fail", "cluster_state:ok"),
     ] {
-        let mut client = TestClient::with(&node_seeing("+--"));
-        client.expect(format!("CLUSTER {command}\r\nQUIT\r\n"), "").await;
-        let mut reply = String::new();
-        within(client.stream.read_to_string(&mut reply)).await.unwrap();
+        let reply = last_reply(TestClient::with(&node_seeing("+--")), &format!("CLUSTER {command}")).await;
         assert!(reply.contains(present) && !reply.contains(absent), "{command}: {reply}");
     }
 }
 
 #[tokio::test]
-async fn a_cluster_client_is_disconnected_unless_its_connection_is_new() {
+async fn a_cut_off_node_redirects_only_on_the_cluster_port() {
     let node = node_seeing("+--");
-    let mut client = library_client(&node).await;
+    let [mut plain, mut clustered] = clients_of_both_ports(&node).await;
+    last_reply(TestClient::on(&plain.server, &node), "CLUSTER SLOTS").await;
+    for now_ms in [0, 5_000, 10_000] {
+        node.state().wall_ms = now_ms;
+        for (rank, port) in [(0, 7102), (1, 7103), (2, 7102)] {
+            let set = set_with_rank(rank);
+            clustered.expect(&set, moved(&set, port)).await;
+            plain.expect(&set, no_replicas()).await;
+        }
+    }
+    plain.server.broker.discovery.record_answer(None);
+    let set = set_with_rank(0);
+    clustered.expect(&set, moved(&set, 7102)).await;
+    assert_eq!(plain.ask(&set).await, "", "the cluster now has Sentinel clients");
+    node.state().up = flags("++-");
+    clustered.expect(&set, no_replicas()).await;
+}
+
+#[tokio::test]
+async fn a_node_outside_the_layout_names_the_kind_of_port_that_the_client_uses() {
+    let (node, set) = (node_seeing("+++"), set_with_rank(0));
+    let [mut plain, mut clustered] = clients_of_both_ports(&node).await;
+    node.state().has_left_layout = true;
+    plain.expect(&set, moved(&set, 7002)).await;
+    clustered.expect(&set, moved(&set, 7102)).await;
+}
+
+#[tokio::test]
+async fn the_cluster_port_reports_no_master_of_its_map_as_failed() {
+    let [plain, clustered] = clients_of_both_ports(&node_seeing("+--")).await;
+    assert_eq!(last_reply(plain, "CLUSTER NODES").await.matches(",fail").count(), 2);
+    let map = last_reply(clustered, "CLUSTER NODES").await;
+    assert!(!map.contains("fail") && map.contains("myself,master - 0 0 1 connected\n"), "{map}");
+}
+
+#[tokio::test]
+async fn without_a_cluster_port_a_slot_map_lets_the_node_disconnect_all_but_new_clients() {
+    let node = node_seeing("+--");
+    let mut client = TestClient::with(&node);
+    last_reply(TestClient::on(&client.server, &node), "CLUSTER SLOTS").await;
     client.expect(set_with_rank(0), no_replicas()).await;
     node.state().wall_ms = 1_000;
     assert_eq!(client.ask(set_with_rank(0)).await, "");
 }
 
-/// Such a client has an old map, or got this node from another Sentinel.
-#[tokio::test]
-async fn any_client_that_reconnects_is_disconnected_after_a_second_of_errors() {
-    let node = node_seeing("+--");
-    let mut verifier = TestClient::with(&node);
-    verifier.expect("ROLE\r\n", "*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n").await;
-    for (mut client, rank) in [(library_client(&node).await, 1), (library_client(&node).await, 2), (verifier, 2)] {
-        node.state().wall_ms = 5_000;
-        client.expect(set_with_rank(rank), no_replicas()).await;
-        node.state().wall_ms = 6_000;
-        assert_eq!(client.ask(set_with_rank(rank)).await, "");
-    }
-}
-
 #[tokio::test]
 async fn other_clients_keep_their_connection_and_get_the_error() {
     let (node, majority) = (node_seeing("+--"), node_seeing("++-"));
-    let mut with_own_level = library_client(&node).await;
+    let mut with_own_level = discovering_client(&node);
     with_own_level.expect("TW.CONSISTENCY OWNERS yes\r\n", "+OK\r\n").await;
-    let mut with_bound = library_client(&node).await;
+    let mut with_bound = discovering_client(&node);
     with_bound.expect("TW.CONSISTENCY MAXAGE 500\r\n", "+OK\r\n").await;
-    let mut clients = [TestClient::with(&node), with_own_level, with_bound, library_client(&majority).await];
+    let mut library = TestClient::with(&node);
+    library.expect("CLIENT SETINFO LIB-NAME some-library\r\n", "+OK\r\n").await;
+    let mut clients = [TestClient::with(&node), library, with_own_level, with_bound, discovering_client(&majority)];
     for now_ms in [5_000, 10_000] {
         (node.state().wall_ms, majority.state().wall_ms) = (now_ms, now_ms);
         for client in &mut clients {
@@ -121,7 +171,7 @@ async fn other_clients_keep_their_connection_and_get_the_error() {
 async fn a_pipeline_with_an_applied_write_is_answered_completely() {
     let node = node_seeing("+--");
     node.state().refuses = |_, op| op.is_read().then_some(UNAVAILABLE);
-    let mut client = library_client(&node).await;
+    let mut client = discovering_client(&node);
     node.state().wall_ms = 5_000;
     let set = set_with_rank(0);
     let get = set.replace("SET", "GET").replace(" 1\r", "\r");
@@ -175,7 +225,7 @@ fn a_refusal_becomes_a_redirect_only_after_leaving_and_if_nothing_was_applied() 
     let node = node_seeing("+++");
     let refusal = RequestError::OutOfService { node: "n1".into(), why: "it has left".into() };
     let reply = |error: &RequestError| {
-        line(&Frame::Error(redirect::replace_refusal(&node, Some(0), error.clone().into()).text))
+        line(&Frame::Error(redirect::replace_refusal(&node, Some(0), 0, error.clone().into()).text))
     };
     assert!(reply(&refusal).starts_with("-OUTOFSERVICE "));
     node.state().has_left_layout = true;
@@ -235,10 +285,7 @@ async fn a_sentinel_describes_the_members_and_refuses_other_subcommands() {
         ("+++", "SENTINEL master", "-ERR wrong number of arguments", "flags"),
         ("+++", "SENTINEL failover shop", "-ERR unknown subcommand", "flags"),
     ] {
-        let mut client = TestClient::with(&node_seeing(up));
-        client.expect(format!("{command}\r\nQUIT\r\n"), "").await;
-        let mut reply = String::new();
-        within(client.stream.read_to_string(&mut reply)).await.unwrap();
+        let reply = last_reply(TestClient::with(&node_seeing(up)), command).await;
         assert!(reply.contains(present) && !reply.contains(absent), "{command}: {reply}");
     }
 }

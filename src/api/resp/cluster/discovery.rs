@@ -1,0 +1,37 @@
+//! Records whether clients discover the RESP port, through Sentinel or through a slot map that has no cluster port.
+//!
+//! Such a client looks for another node only when its connection closes, and nothing marks that connection. The node that it
+//! asks is often not the node that it uses, so every answer is reported to all members.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::host::handle::Handle;
+use crate::wire::carriers::discovery;
+use crate::wire::relay::Question;
+
+#[derive(Default)]
+pub(in crate::api::resp) struct Discovery {
+    is_used: AtomicBool,
+}
+
+impl Discovery {
+    /// Records that this node has named RESP ports to a client. `node` is `None` if the node is a mock.
+    pub fn record_answer(&self, node: Option<Handle>) {
+        self.is_used.store(true, Ordering::Relaxed);
+        if let Some(node) = node {
+            // The next answer repeats a report that a congested link has refused.
+            drop(node.broadcast(discovery::report()));
+        }
+    }
+
+    /// Records another member's `question` if it carries a report.
+    pub fn receive(&self, question: &Question) {
+        if discovery::is_report(question) {
+            self.is_used.store(true, Ordering::Relaxed);
+        }
+    }
+
+    pub fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::Relaxed)
+    }
+}
