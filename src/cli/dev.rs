@@ -42,7 +42,7 @@ pub(super) async fn run_with(args: DevArgs, overrides: Vec<String>) -> Result<Ex
     };
     // Install the handlers before starting any node, so that Ctrl-C cannot leave nodes running.
     let mut stop = StopSignals::listen()?;
-    let mut cluster = LocalCluster::open(&args.data, &spec, program)?;
+    let mut cluster = LocalCluster::open_with_cluster_ports(&args.data, &spec, program)?;
     cluster.set_flags(flags)?;
     // An earlier attempt may have created the settings and then failed, for example on an invalid `--set`.
     let is_new = cluster.nodes().iter().all(|node| !node.store.exists());
@@ -157,6 +157,10 @@ fn welcome(cluster: &LocalCluster) -> String {
         );
     }
     let _ = writeln!(text, "\nDashboard: http://{}/", first.http);
+    let _ = match cluster.cluster_port() {
+        Some(port) => writeln!(text, "Redis cluster clients: 127.0.0.1:{port}"),
+        None => writeln!(text, "The cluster port is off (setting resp.cluster_port_offset)."),
+    };
     let [first, second] = [first, last].map(|node| node.resp.rsplit(':').next().unwrap_or_default());
     let mut clients = String::new();
     if cluster.addresses()[0] != "127.0.0.1:9001" {

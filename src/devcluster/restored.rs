@@ -42,6 +42,7 @@ pub(crate) async fn create_restored(
         Plan::new(&ClusterSpec { nodes: Some(count), replicas: Some(replicas), zones: Some(zones), ..spec.clone() })?;
     plan.check()?;
     let roster = roster(&plan, layout.members.iter().map(|member| member.name.as_str()).collect());
+    let roster = if purpose == Purpose::Development { roster.with_cluster_ports() } else { roster };
     let nodes = roster.local_nodes(data);
     let _lock = begin(data)?;
 
@@ -60,7 +61,7 @@ pub(crate) async fn create_restored(
         }
         let restored = restore_member(target, manifest, &record, (CLUSTER, &node.name), &node.store, advance).await;
         restored.map_err(|error| CliError::failed(format!("cannot restore {}: {error}", node.name)))?;
-        let mut text = with_limits(settings::of_member(node, &zone, &nodes), manifest.limits);
+        let mut text = with_limits(settings::of_member(node, &zone, &roster, &nodes), manifest.limits);
         if let Some(password) = &password {
             text = text.replace("[resp]\n", &format!("[resp]\npasswords = [\"{password}\"]\n"));
         }

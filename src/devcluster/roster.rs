@@ -1,5 +1,6 @@
 //! The list of a local cluster's present nodes and their ports.
 
+use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
@@ -11,6 +12,8 @@ use crate::admin::CliError;
 
 const FILE: &str = "nodes.toml";
 const DEFAULT_REPLICAS: u8 = 3;
+/// The distance to the cluster ports. It is large, because users put further clusters on nearby ports.
+const CLUSTER_PORT_OFFSET: u16 = 10_000;
 
 /// The nodes whose processes should run. Stored in `nodes.toml`, as the first release rejects new keys in `dev.toml`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +23,9 @@ pub(super) struct Roster {
     pub replicas: u8,
     /// The target replica count. While the cluster has fewer members than this, it has one replica per member.
     pub replicas_wanted: u8,
+    /// The `resp.cluster_port_offset` in the generated settings.
+    #[serde(default)]
+    pub cluster_port_offset: u16,
     pub nodes: Vec<Entry>,
 }
 
@@ -53,8 +59,19 @@ impl Roster {
             last_number: plan.nodes,
             replicas: plan.replicas,
             replicas_wanted: if is_default { DEFAULT_REPLICAS } else { plan.replicas },
+            cluster_port_offset: 0,
             nodes: (0..plan.nodes).map(entry).collect(),
         }
+    }
+
+    /// Gives the nodes of a new cluster their cluster ports, unless one of those ports cannot be used.
+    pub(super) fn with_cluster_ports(self) -> Self {
+        let is_free = |port: u16| {
+            self.nodes.iter().all(|node| node.http_port != port)
+                && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
+        };
+        let fits = self.nodes.iter().all(|node| node.resp_port.checked_add(CLUSTER_PORT_OFFSET).is_some_and(is_free));
+        Self { cluster_port_offset: if fits { CLUSTER_PORT_OFFSET } else { 0 }, ..self }
     }
 
     pub(super) fn load(data: &Path, plan: &Plan) -> Result<Self, CliError> {
@@ -97,25 +114,29 @@ impl Roster {
     }
 
     /// Appends a joining node with the next number. For each protocol, the search for a port starts at the plan's first
-    /// port + number - 1, and takes the first port that no other node has and that `is_free` accepts.
+    /// port + number - 1, and takes the first port that no other node has and that `is_free` accepts. The same must hold
+    /// for the cluster port that belongs to a RESP port.
     pub(super) fn add(&mut self, plan: &Plan, is_free: impl Fn(u16) -> bool) -> Result<Entry, CliError> {
         let number = self.last_number.checked_add(1).filter(|_| self.nodes.len() < usize::from(NODES_MAX));
         let number = number.ok_or_else(|| CliError::usage(format!("a local cluster has at most {NODES_MAX} nodes")))?;
-        let next = |first: u16, taken: &[u16]| {
+        let next = |first: u16, offset: u16, taken: &[u16]| {
+            let is_unused = |port: u16| !taken.contains(&port) && is_free(port);
             let mut ports = first.checked_add(number - 1).into_iter().flat_map(|from| from..=u16::MAX);
-            let port = ports.find(|port| !taken.contains(port) && is_free(*port));
+            let port = ports.find(|port| is_unused(*port) && port.checked_add(offset).is_some_and(is_unused));
             port.ok_or_else(|| CliError::failed(format!("no port above {first} is free for n{number}")))
         };
         let udp: Vec<u16> = self.nodes.iter().map(|node| node.quic_port).collect();
-        let mut tcp: Vec<u16> = self.nodes.iter().flat_map(|node| [node.resp_port, node.http_port]).collect();
-        let (quic_port, resp_port) = (next(plan.quic_port, &udp)?, next(plan.resp_port, &tcp)?);
-        tcp.push(resp_port);
+        let offset = self.cluster_port_offset;
+        let tcp_ports = |node: &Entry| [node.resp_port, node.resp_port.saturating_add(offset), node.http_port];
+        let mut tcp: Vec<u16> = self.nodes.iter().flat_map(tcp_ports).collect();
+        let (quic_port, resp_port) = (next(plan.quic_port, 0, &udp)?, next(plan.resp_port, offset, &tcp)?);
+        tcp.extend([resp_port, resp_port + offset]);
         let entry = Entry {
             number,
             name: None,
             resp_port,
             quic_port,
-            http_port: next(plan.http_port, &tcp)?,
+            http_port: next(plan.http_port, 0, &tcp)?,
             is_joining: true,
         };
         self.last_number = number;
@@ -151,6 +172,16 @@ mod tests {
         assert_eq!(roster.add(&plan, |_| true).expect("ports are free").number, 4);
         assert!(roster.no_such_node(3).to_string().ends_with("has 1, 2, 4"));
         assert!(roster.add(&plan, |_| false).is_err());
+    }
+
+    #[test]
+    fn a_cluster_port_must_be_unused_too() {
+        let plan = plan(2, 2);
+        let mut roster = Roster { cluster_port_offset: CLUSTER_PORT_OFFSET, ..Roster::first(&plan) };
+        assert_eq!(roster.add(&plan, |port| port != 17_005).expect("ports are free").resp_port, 7006);
+        for unfit in [Plan { resp_port: 60_000, ..plan.clone() }, Plan { http_port: 17_002, ..plan }] {
+            assert_eq!(Roster::first(&unfit).with_cluster_ports().cluster_port_offset, 0);
+        }
     }
 
     #[test]

@@ -94,6 +94,27 @@ fn dev_shows_its_nodes_and_leaves_a_killed_one_down_until_it_is_restarted() {
 }
 
 #[test]
+fn dev_opens_cluster_ports_only_for_a_new_cluster() {
+    run_test(LONGEST, async {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (new, old, first) = (folder.path().join("new"), folder.path().join("old"), free_ports(1));
+        let address = format!("127.0.0.1:{}", first + 10_000);
+        let mut dev = Dev::start(&new, 1, first, &[]).await;
+        told(&dev.output(), &[&format!("Redis cluster clients: {address}")]);
+        assert_eq!(Resp::connect(&address).await.line("SET a 1").await, "+OK");
+        assert_eq!(dev.stop().await, Some(0));
+        drop(dev);
+
+        let (resp_port, quic_port, http_port) = (Some(first), Some(first), Some(first + 1));
+        let spec = ClusterSpec { nodes: Some(1), resp_port, quic_port, http_port, ..ClusterSpec::default() };
+        drop(LocalCluster::open(&old, &spec, PathBuf::from(PROGRAM)).expect("made"));
+        let mut dev = Dev::start(&old, 1, first, &[]).await;
+        told(&dev.output(), &["The cluster port is off"]);
+        assert_eq!(dev.stop().await, Some(0));
+    });
+}
+
+#[test]
 fn generated_configs_parse_and_share_one_layout() {
     let folder = tempfile::tempdir().expect("a folder");
     let spec = ClusterSpec { nodes: Some(5), zones: Some(2), ..ClusterSpec::default() };

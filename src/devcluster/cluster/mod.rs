@@ -35,6 +35,21 @@ impl LocalCluster {
     /// Opens the cluster in `data`, creating `dev.toml`, certificates and node configurations if they are missing.
     /// Adopts nodes that are already running but starts none. `program` is the binary that runs a node.
     pub fn open(data: &Path, spec: &ClusterSpec, program: PathBuf) -> Result<Self, CliError> {
+        Self::open_with(data, spec, program, |roster| roster)
+    }
+
+    /// Like [`Self::open`], but the nodes of a new cluster also get cluster ports, if those ports are free.
+    pub(crate) fn open_with_cluster_ports(data: &Path, spec: &ClusterSpec, program: PathBuf) -> Result<Self, CliError> {
+        Self::open_with(data, spec, program, Roster::with_cluster_ports)
+    }
+
+    /// `complete` changes the roster of a new cluster.
+    fn open_with(
+        data: &Path,
+        spec: &ClusterSpec,
+        program: PathBuf,
+        complete: fn(Roster) -> Roster,
+    ) -> Result<Self, CliError> {
         let stored = Plan::stored(data)?;
         let plan = match &stored {
             Some(plan) => {
@@ -59,8 +74,10 @@ impl LocalCluster {
         })?;
         if stored.is_none() {
             write_toml(&data.join("dev.toml"), &plan)?;
-            if spec.replicas.is_some() {
-                Roster { replicas_wanted: plan.replicas, ..Roster::first(&plan) }.store(data)?;
+            let mut roster = complete(Roster::first(&plan));
+            roster.replicas_wanted = spec.replicas.unwrap_or(roster.replicas_wanted);
+            if roster != Roster::first(&plan) {
+                roster.store(data)?;
             }
         }
         let roster = Roster::load(data, &plan)?;
@@ -97,6 +114,13 @@ impl LocalCluster {
     /// Returns the replica count at creation, or after the latest resize.
     pub(crate) fn replicas(&self) -> u8 {
         self.roster.replicas
+    }
+
+    /// Returns the first node's cluster port, if its settings and the values of `--set` give it one.
+    pub(crate) fn cluster_port(&self) -> Option<u16> {
+        let (loaded, extra) = crate::config::load(&self.nodes.first()?.config, &[], &self.overrides).ok()?;
+        let offset = extra.resp_cluster_port_offset;
+        (offset > 0).then(|| loaded.config.resp.listen.port() + offset)
     }
 
     /// The nodes' QUIC addresses, for use as client seeds.
