@@ -31,7 +31,7 @@ COPY --from=build /out/ /usr/local/bin/
 USER tidewater
 VOLUME /var/lib/tidewater
 # RESP, HTTP, QUIC.
-EXPOSE 7001/tcp 8001/tcp 9001/udp
+EXPOSE 7001/tcp 17001/tcp 8001/tcp 9001/udp
 ENV TIDEWATER_CONFIG=/etc/tidewater/node.toml
 # --probe queries the node's /ready. The start period allows for opening a large store.
 HEALTHCHECK --interval=5s --timeout=3s --start-period=300s --retries=3 CMD ["tidewater", "node", "--probe"]

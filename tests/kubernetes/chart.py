@@ -46,7 +46,7 @@ def secret(name: str, key: str) -> str:
 
 def connect() -> RedisCluster:
     tls = {"ssl": True, "ssl_ca_data": get("configmap tidewater-ca")["data"]["ca.crt"], "ssl_check_hostname": True}
-    return RedisCluster(host="tidewater.default.svc", port=7001, password=secret("password", "password"), **tls)
+    return RedisCluster(host="tidewater.default.svc", port=17001, password=secret("password", "password"), **tls)
 
 
 def pods() -> dict[str, str]:
@@ -97,6 +97,7 @@ def check_installation() -> None:
     assert attempt(f"{inside} ls /authority").returncode != 0
     assert run(f"{inside} id -u").strip() == "10001"
     assert "Read-only file system" in attempt(f"{inside} touch /tmp/file").stderr
+    assert get("configmap tidewater")["data"]["cluster-port-offset"] == "10000"
     assert "682MiB" in run(f"{inside} tidewater node --check")
     for values, error in [
         ("replicas=2", "at least `copies`"),

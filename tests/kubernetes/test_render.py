@@ -45,6 +45,23 @@ class Render(unittest.TestCase):
             self.assertIn("podAntiAffinity" if expected else "affinity: {}", render_over(installed, "nodes", values))
             self.assertIn(f'distinct-machines: "{json.dumps(expected)}"', render_over(installed, "config", values))
 
+    def test_only_a_new_cluster_gets_the_cluster_port_by_default(self) -> None:
+        for installed, values, offset in [
+            ({}, "replicas=3", 10000),
+            ({}, "settings.resp.cluster_port_offset=0", 0),
+            ({"data": {}}, "replicas=3", 0),
+            ({"data": {}}, "settings.resp.cluster_port_offset=100", 100),
+            ({"data": {"cluster-port-offset": "0"}}, "replicas=3", 0),
+            ({"data": {"cluster-port-offset": "10000"}}, "replicas=3", 10000),
+        ]:
+            found = {"ConfigMap": installed} if installed else {}
+            config, services, nodes = (render_over(found, name, values) for name in ["config", "services", "nodes"])
+            self.assertIn(f'cluster-port-offset: "{offset}"', config)
+            expected = [str(offset)] if offset or "offset" in values else []
+            self.assertEqual(re.findall(r"resp\.cluster_port_offset = (\S+)", config), expected)
+            ports = re.findall(r"name: resp-cluster, \w+: (\d+)", services + nodes)
+            self.assertEqual(ports, [str(7001 + offset)] * 3 if offset else [])
+
     def test_the_published_authority_has_no_key(self):
         sections = [("PRIVATE KEY", "hush"), ("CERTIFICATE", "public"), ("EC PRIVATE KEY", "hush")]
         combined = "".join(f"-----BEGIN {label}-----\n{body}\n-----END {label}-----\n" for label, body in sections)

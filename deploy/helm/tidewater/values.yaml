@@ -89,7 +89,8 @@ monitoring:
   enabled: false
   labels: {}
 
-# Further settings of docs/configuration.md, such as {consistency: {write: all}}.
+# Further settings of docs/configuration.md, such as {consistency: {write: all}}. A new cluster gets
+# resp.cluster_port_offset 10000, which opens port 17001 for cluster clients, while an installed one keeps its value.
 settings: {}
 
 clusterDomain: cluster.local

@@ -85,6 +85,15 @@ members = [
 {{- end -}}
 {{- end -}}
 
+{{/* The setting resp.cluster_port_offset. An installed cluster keeps its value, because its clients may not reach a new port. */}}
+{{- define "tidewater.clusterPortOffset" -}}
+{{- $installed := lookup "v1" "ConfigMap" .Release.Namespace (include "tidewater.name" .) -}}
+{{- $given := dict -}}
+{{- include "tidewater.flatten" (list $given "" .Values.settings) -}}
+{{- $kept := dig "data" "cluster-port-offset" (ternary 10000 0 (empty $installed)) $installed -}}
+{{- dig "resp.cluster_port_offset" $kept $given | int -}}
+{{- end -}}
+
 {{/* node.toml without `join`. A change of this text restarts the pods. */}}
 {{- define "tidewater.settings" -}}
 {{- $settings := dict
@@ -106,6 +115,7 @@ members = [
 {{- $settings = merge $settings (dict "backup.target" $target "backup.interval" .interval "backup.keep" .keep) -}}
 {{- end -}}
 {{- end -}}
+{{- with include "tidewater.clusterPortOffset" . | int }}{{ $_ := set $settings "resp.cluster_port_offset" . }}{{ end -}}
 {{- include "tidewater.flatten" (list $settings "" .Values.settings) -}}
 {{- range $name, $value := $settings -}}
 {{ $name }} = {{ toJson $value }}

@@ -7,6 +7,7 @@ metadata:
 data:
   placement: {{ include "tidewater.placement" . }}
   distinct-machines: {{ include "tidewater.distinctMachines" . | quote }}
+  cluster-port-offset: {{ include "tidewater.clusterPortOffset" . | quote }}
   node.toml: |
     join = {{ include "tidewater.addresses" . }}
     {{- include "tidewater.settings" . | nindent 4 }}

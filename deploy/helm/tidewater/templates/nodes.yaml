@@ -69,6 +69,9 @@ spec:
             {{- end }}
           ports:
             - {name: resp, containerPort: 7001}
+            {{- with include "tidewater.clusterPortOffset" . | int }}
+            - {name: resp-cluster, containerPort: {{ add 7001 . }}}
+            {{- end }}
             - {name: http, containerPort: 8001}
             - {name: quic, containerPort: 9001, protocol: UDP}
           startupProbe: {httpGet: {path: /live, port: http}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 900}

@@ -13,6 +13,9 @@ spec:
   selector: {{- include "tidewater.selector" . | nindent 4 }}
   ports:
     - {name: resp, port: 7001}
+    {{- with include "tidewater.clusterPortOffset" . | int }}
+    - {name: resp-cluster, port: {{ add 7001 . }}}
+    {{- end }}
     - {name: http, port: 8001}
     - {name: quic, port: 9001, protocol: UDP}
 ---
@@ -30,3 +33,6 @@ spec:
   selector: {{- include "tidewater.selector" . | nindent 4 }}
   ports:
     - {name: resp, port: 7001}
+    {{- with include "tidewater.clusterPortOffset" . | int }}
+    - {name: resp-cluster, port: {{ add 7001 . }}}
+    {{- end }}
