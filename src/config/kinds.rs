@@ -106,6 +106,14 @@ pub fn time_ms(least: u64, most: u64) -> Kind<u64> {
     Kind::new(read, show_time, &allowed)
 }
 
+/// A value of `kind`, or `auto`, which is read as `None`.
+pub(super) fn or_auto<T: 'static>(kind: Kind<T>) -> Kind<Option<T>> {
+    let Kind { read, show, allowed, .. } = kind;
+    let read = move |raw: Raw| if raw.text() == Some("auto") { Some(None) } else { read(raw).map(Some) };
+    let show = move |value: &Option<T>| value.as_ref().map_or_else(|| "auto".to_owned(), &show);
+    Kind::new(read, show, &format!("{allowed}, or \"auto\""))
+}
+
 /// `true` or `false`.
 pub fn switch() -> Kind<bool> {
     let read = |raw: Raw| match raw {

@@ -24,8 +24,8 @@ use crate::ring::layout::{Layout, Member, REPLICAS_MAX};
 use crate::wire::codec::MESSAGE_BYTES_MAX;
 
 use kinds::{
-    address, addresses, advertised, fallback_level, fingerprints, level, level_or_none, listen, name, path, size,
-    switch, text_kind, time_ms, whole,
+    address, addresses, advertised, fallback_level, fingerprints, level, level_or_none, listen, name, or_auto, path,
+    size, switch, text_kind, time_ms, whole,
 };
 use reader::{ConfigError, Meaning, Place, Problem, Reader, Section, place_in};
 pub use syntax::{duration, host_port};
@@ -224,7 +224,8 @@ fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path, extra: &mu
     config.swim = read_swim(reader, root);
     extra.host.backup = backup::read(reader, root, base);
     let feed = reader.section(root, "feed");
-    extra.host.feed_retain_ms = reader.or(&feed, "retain", time_ms(10_000, 7 * DAY_MS), extra.host.feed_retain_ms);
+    extra.host.feed_retain_ms =
+        reader.or(&feed, "retain", or_auto(time_ms(10_000, 7 * DAY_MS)), extra.host.feed_retain_ms);
     let log = reader.section(root, "log");
     let is_filter = |text: &str| !text.is_empty() && EnvFilter::try_new(text).is_ok();
     let filter = text_kind(is_filter, "a level or levels by module, as \"info\" or \"info,tidewater::node=debug\"");

@@ -15,6 +15,8 @@ use crate::wire::feed::{BLOCK_MS_MAX, Changes, POLL_MS, Query};
 
 /// The name of the feed in access rules.
 pub(crate) const COMMAND: &str = "tw.changes";
+/// The size of the log that a node keeps for the feed, unless `feed.retain` is a time.
+pub(super) const RETAINED_BYTES: u64 = 32 << 20;
 /// The longest time for which a waiting call withholds a cursor that has moved. It is well below the shortest `feed.retain`.
 const WITHHELD_US_MAX: u64 = 4_000_000;
 /// The estimated memory of a decoded cursor, with its copies in questions and answers, per byte of its text.

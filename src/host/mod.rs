@@ -286,7 +286,10 @@ impl Host {
             let mut overlay = Overlay::new(&*store as &dyn Storage);
             let mut shard = Shard::start_in(&lane_map, options, view.clone(), incarnation, clock::now(), &mut overlay)?;
             shard.obey_hint_lease(port.backups().lease.clone());
-            shard.retain_log(settings.feed_retain_ms * 1_000);
+            match settings.feed_retain_ms {
+                Some(retain_ms) => shard.retain_log(retain_ms * 1_000),
+                None => shard.retain_log_bytes(feed::RETAINED_BYTES),
+            }
             store.commit(&overlay.into_batch(), false)?;
             let (sender, lane) = Lane::new(lane.into(), shard, view.clone(), shared.clone());
             senders.push(sender);

@@ -107,8 +107,8 @@ pub(crate) struct HostSettings {
     pub is_new_cluster: bool,
     /// `consistency.fallback`: the level that a Redis or HTTP request settles for, unless it names a level itself.
     pub fallback: Option<Level>,
-    /// `feed.retain`: the time for which the log keeps a write that all owners have.
-    pub feed_retain_ms: u64,
+    /// `feed.retain`: the time for which the log keeps a write that all owners have. `None` keeps the log by size.
+    pub feed_retain_ms: Option<u64>,
 }
 
 impl Default for HostSettings {
@@ -118,7 +118,7 @@ impl Default for HostSettings {
             suspect_secrets: 0,
             is_new_cluster: false,
             fallback: None,
-            feed_retain_ms: 10_000,
+            feed_retain_ms: None,
             join: Vec::new(),
             configured_origin: None,
             member: None,

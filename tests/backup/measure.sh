@@ -44,7 +44,8 @@ PYTHON
 
 start_cluster() {
     : >dev.log
-    "$tidewater" dev --data data --resp-port "$port" --quic-port $((port + 3)) --http-port $((port + 6)) "$@" >dev.log 2>&1 &
+    "$tidewater" dev --data data --resp-port "$port" --quic-port $((port + 3)) --http-port $((port + 6)) \
+        --set feed.retain=10s "$@" >dev.log 2>&1 &
     dev=$!
     until grep -q 'Ctrl-C stops all nodes' dev.log; do
         kill -0 "$dev" 2>/dev/null || { cat dev.log >&2; exit 1; }

@@ -116,7 +116,8 @@ def main() -> None:
     parser.add_argument("tidewater", type=Path, help="the tidewater program")
     program = parser.parse_args().tidewater
     for measure in returning_node, empty_node:
-        with servers.tidewater_cluster(program, servers.NODES, "--allow-faults", "--set", "memory=512MiB") as cluster:
+        flags = ["--allow-faults", "--set", "memory=512MiB", "--set", "feed.retain=10s"]
+        with servers.tidewater_cluster(program, servers.NODES, *flags) as cluster:
             measure(cluster)
 
 

@@ -217,7 +217,8 @@ fn wiped_node_resumes_its_full_sync_while_reads_are_served() {
     const KEYS: usize = 20_000;
     let value = |at: usize| format!("{at}:{}", "v".repeat(90));
     run_test(Duration::from_secs(150), async {
-        let mut cluster = Cluster::make_alone(3).await.with("", "sync_rate = '512KiB'").started().await;
+        let mut cluster =
+            Cluster::make_alone(3).await.with("", "sync_rate = '512KiB'").with_short_log().started().await;
         let client = cluster.client().await;
         let mut resp = cluster.resp(1).await;
         for first in (0..KEYS).step_by(500) {

@@ -89,6 +89,11 @@ impl Cluster {
         self
     }
 
+    /// Keeps no log for the change feed, so that a test can wait until a replica needs a full sync.
+    pub fn with_short_log(self) -> Self {
+        self.with("feed", "retain = '10s'")
+    }
+
     /// Enables fault injection.
     pub fn with_faults(mut self) -> Self {
         self.local.allow_faults = true;
@@ -150,7 +155,7 @@ impl Cluster {
             true => Self::create(nodes, 10, 1, TEST_LOCK.write().await),
             false => Self::create(nodes, 10, 1, shared_test_lock().await),
         };
-        cluster.with_faults().with("layout", "partitions = 32").started().await
+        cluster.with_faults().with_short_log().with("layout", "partitions = 32").started().await
     }
 
     /// Replaces `old` with `new` throughout a node's `node.toml`.

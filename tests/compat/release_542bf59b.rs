@@ -48,7 +48,7 @@ const WRITES: &[(&str, &str)] = &[
 
 #[tokio::test]
 async fn a_node_resumes_the_cursor_and_serves_everything_in_the_store() {
-    // With the default retention, the node could trim its log before a slow test has resumed the cursor.
+    // With a short retention, the node could trim its log before a slow test has resumed the cursor.
     let cluster = SampleCluster::open_with(STORE, "feed.retain = '1h'").await;
     check_cursor(&cluster, &["added", "deleted", "ledger", "orders"], 0).await;
     check(&cluster).await;

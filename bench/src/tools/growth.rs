@@ -64,7 +64,8 @@ pub(super) fn main(words: &[String]) -> Outcome<()> {
 }
 
 async fn start(first_port: u16) -> Outcome<Cluster> {
-    Cluster::start_as(ClusterOptions::three_nodes(first_port)).await
+    // `until_settled` waits for trimmed logs.
+    Cluster::start_with(ClusterOptions::three_nodes(first_port), vec!["feed.retain=10s".into()]).await
 }
 
 async fn members(options: &Options) -> Outcome<()> {

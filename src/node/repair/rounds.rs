@@ -70,7 +70,7 @@ impl Repair {
             self.anti_entropy.begin_round(cx.now.mono_us);
             cx.replica.forget_recent(cx.now.mono_us, cx.replica.recent.keep_us);
             self.forget_increments(cx)?;
-            cx.replica.count_retained();
+            cx.replica.review_retention(cx.now.mono_us);
         }
         let me = cx.options.me;
         let view = cx.view;
@@ -222,7 +222,8 @@ impl Repair {
             if let Some((cut, _)) = self.trim_frontiers.remove(&partition)
                 && !self.expects_snapshot(cx, partition)
             {
-                let is_full = self.is_log_over_without(cx, 1, 0);
+                let is_full =
+                    self.is_log_over_without(cx, 1, 0) || cx.replica.retention.is_exceeded_by(cx.replica.log_bytes());
                 let cut = cx.replica.retention.exchange(partition, cut, cx.now.mono_us, is_full);
                 dropped += cx.replica.trim(cx.overlay, partition, &cut)?;
             }

@@ -507,7 +507,12 @@ impl Shard {
 
     /// Keeps each log entry for at least `retain_us` after all owners have it, as far as the log's limit allows.
     pub(crate) fn retain_log(&mut self, retain_us: u64) {
-        self.replica.retention.extra_us = retain_us.saturating_sub(self.options.log_keep_us);
+        self.replica.retention.keep_for(retain_us.saturating_sub(self.options.log_keep_us));
+    }
+
+    /// Keeps this shard's share of the newest `bytes` of the node's log, even if all owners have them.
+    pub(crate) fn retain_log_bytes(&mut self, bytes: u64) {
+        self.replica.retention.keep_newest(bytes / u64::from(self.options.lanes), self.options.log_keep_us);
     }
 
     /// Returns the jobs that the current batch has created. The host runs them in order, and returns each outcome as

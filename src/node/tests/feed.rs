@@ -395,3 +395,48 @@ fn a_short_page_passes_many_writes_outside_its_filter() {
     consumer.catch_up(cluster);
     assert_eq!((consumer.mirror, consumer.resets), (expected, 0));
 }
+
+fn keeping_bytes(bytes: u64) -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.nodes.iter_mut().for_each(|(_, shard, _)| shard.retain_log_bytes(bytes));
+    cluster.wait(2);
+    cluster
+}
+
+#[test]
+fn a_log_that_is_kept_by_size_serves_a_late_consumer_and_delays_no_collection() {
+    let cluster = &mut keeping_bytes(1 << 20);
+    let mut consumer = Consumer::from_now(cluster);
+    let mut expected = fill(cluster, 150, "v");
+    cluster.run(0, "k0", Op::Delete);
+    expected.remove("k0");
+    assert!(cluster.nodes[0].1.status().garbage > 0);
+    cluster.wait(300);
+    let status = cluster.nodes[0].1.status();
+    assert!(status.garbage == 0 && status.log_entries > 150, "{status:?}");
+    consumer.catch_up(cluster);
+    assert_eq!((consumer.mirror, consumer.resets), (expected, 0));
+
+    cluster.skip_ms(HOUR_US / 1_000);
+    cluster.wait(30);
+    assert_eq!(cluster.nodes[0].1.status().log_entries, 0);
+}
+
+#[test]
+fn a_log_keeps_its_size_under_light_load_and_nothing_under_heavy_load() {
+    const BYTES: u64 = 16_000;
+    let cluster = &mut keeping_bytes(BYTES);
+    let mut run = |writes_per_second: usize, seconds: usize| {
+        for _ in 0..seconds {
+            fill(cluster, writes_per_second, "v");
+            cluster.wait(1);
+        }
+        let replica = cluster.nodes[0].1.replica_mut();
+        (replica.log_bytes(), replica.log_entries)
+    };
+    let (bytes, _) = run(2, 500);
+    assert!((BYTES * 9 / 10..BYTES * 3 / 2).contains(&bytes), "{bytes}");
+    // Replication trims an entry within 25 seconds, before it would leave its log record.
+    let (_, entries) = run(8, 100);
+    assert!(entries <= 8 * 25, "{entries}");
+}

@@ -93,7 +93,10 @@ impl World {
             shard.limit_log(log_bytes_max);
             shard.pace_replays(pace);
             if self.plan.kinds.contains(&FEED) {
-                shard.retain_log(RETAIN_US);
+                match self.plan.log_entries_max {
+                    u64::MAX => shard.retain_log(RETAIN_US),
+                    _ => shard.retain_log_bytes(log_bytes_max / 2),
+                }
             }
             if self.shortcut_seed < u64::MAX / 3 {
                 shard.skip_garbage_eagerly();

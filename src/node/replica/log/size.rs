@@ -7,16 +7,22 @@ use crate::node::replica::Replica;
 pub(in crate::node::replica) struct LogSize {
     partitions: Vec<u64>,
     total: u64,
+    deleted: u64,
 }
 
 impl LogSize {
     pub(in crate::node::replica) fn new(partitions: u16) -> Self {
-        Self { partitions: vec![0; partitions.into()], total: 0 }
+        Self { partitions: vec![0; partitions.into()], total: 0, deleted: 0 }
     }
 
     pub(in crate::node::replica) fn add(&mut self, partition: Partition, bytes: u64) {
         self.partitions[usize::from(partition.0)] += bytes;
         self.total += bytes;
+    }
+
+    /// Returns the bytes of all entries that this process has loaded or logged. The number never falls.
+    pub(super) fn logged(&self) -> u64 {
+        self.total + self.deleted
     }
 }
 
@@ -34,5 +40,6 @@ impl Replica {
         let bytes = (u128::from(*held) * u128::from(count) / u128::from(state.log_entries.max(1))) as u64;
         (state.log_entries, self.log_entries) = (state.log_entries - count, self.log_entries.saturating_sub(count));
         (*held, self.log_size.total) = (*held - bytes, self.log_size.total - bytes);
+        self.log_size.deleted += bytes;
     }
 }
