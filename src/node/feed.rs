@@ -1,16 +1,17 @@
 //! One call of the change feed: decides which partitions to ask for how many keys, and advances the cursor.
 //!
-//! The first round counts the backlog of each partition. Further rounds divide the call's count among the partitions that
+//! A survey ends the call if nothing has changed. The first round counts the backlog of each partition. Further rounds divide the call's count among the partitions that
 //! have a backlog or a reset. `shard::feed` finds an owner for each question. See `docs/design/change-feed.md`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::feed_survey::Survey;
 use crate::data::failure::{Failure, Feature, Invalid};
-use crate::data::id::{Namespace, Partition, hash64};
+use crate::data::id::{Namespace, NodeId, Partition, hash64};
 use crate::data::op::{RequestError, ScanPage};
 use crate::ring::capability::Capability;
 use crate::ring::recovery::EPOCH_LEAP;
@@ -29,12 +30,33 @@ const LISTED_MIN: u32 = 32;
 /// A call accepts no further keys beyond this size.
 const KEY_BYTES_MAX: usize = 1 << 20;
 
-/// The questions that a node sends at once. Each lane takes those of its partitions, and returns their [`Answers`].
+/// The requests that a node sends at once. Each of its lanes takes part, and replies with one page.
 #[derive(Debug)]
 pub(crate) struct Round {
-    pub questions: BTreeMap<Partition, Question>,
+    pub work: Work,
     pub timeout_us: u64,
 }
+
+#[derive(Debug)]
+pub(crate) enum Work {
+    /// Each lane returns its `Summary`, or `None` if it has failed. The lane of the first partition adds those of the other
+    /// `members`.
+    Survey { partitions: Range<u16>, members: Vec<NodeId> },
+    /// Each lane takes the questions of its partitions, and returns their [`Answers`].
+    Questions(Arc<Questions>),
+}
+
+impl Work {
+    /// Returns the number of ordinary inputs that take a lane about as long.
+    pub fn inputs(&self) -> usize {
+        match self {
+            Self::Survey { members, .. } => members.len(),
+            Self::Questions(questions) => questions.len(),
+        }
+    }
+}
+
+pub(crate) type Questions = BTreeMap<Partition, Question>;
 
 pub(super) type Answers = Vec<(Partition, Result<Answer, RequestError>)>;
 
@@ -50,6 +72,8 @@ pub(crate) struct Call {
     query: Query,
     partitions: u16,
     cursor: Cursor,
+    survey: Option<Survey>,
+    is_surveyed: bool,
     waiting: VecDeque<Task>,
     asked: Vec<Task>,
     rounds: u32,
@@ -89,6 +113,8 @@ impl Call {
             query: Query { count: query.count.clamp(1, COUNT_MAX), ..query.clone() },
             partitions,
             cursor,
+            survey: view.has(Capability::FeedSurveys).then(|| Survey::new(view, share)).flatten(),
+            is_surveyed: false,
             waiting: in_turn.map(|partition| Task { partition, backlog: 0, reset: None }).collect(),
             asked: Vec::new(),
             rounds: 0,
@@ -108,6 +134,10 @@ impl Call {
 
     /// Returns the next round, or `None` if the reply is complete. A reply that is half full is not worth a further round.
     pub fn next_round(&mut self) -> Option<Arc<Round>> {
+        let survey_us = if self.survey.is_some() { self.query.timeout_us / 8 } else { 0 };
+        if let Some(survey) = self.survey.as_ref().filter(|_| !self.is_surveyed) {
+            return Some(Arc::new(Round { work: survey.work(), timeout_us: survey_us }));
+        }
         let is_full = 2 * self.keys.len() >= self.query.count as usize || self.key_bytes >= KEY_BYTES_MAX;
         if is_full || self.has_overflowed || self.waiting.is_empty() || self.rounds == ROUNDS_MAX {
             return None;
@@ -136,7 +166,8 @@ impl Call {
             left -= limit;
         }
         self.rounds += 1;
-        Some(Arc::new(Round { questions, timeout_us: self.query.timeout_us / 2 }))
+        let timeout_us = (self.query.timeout_us - survey_us) / 2;
+        Some(Arc::new(Round { work: Work::Questions(Arc::new(questions)), timeout_us }))
     }
 
     /// Moves one listing ahead of the logs, so that new changes cannot starve it. Returns the number of keys that it may
@@ -161,6 +192,14 @@ impl Call {
 
     /// Accepts the lanes' replies to the last round. A partition without an answer keeps its position.
     pub fn accept(&mut self, pages: Vec<Result<ScanPage, RequestError>>) {
+        if let Some(survey) = self.survey.as_mut().filter(|_| !self.is_surveyed) {
+            self.is_surveyed = true;
+            survey.accept(pages);
+            if survey.is_caught_up(&self.cursor) {
+                self.waiting.clear();
+            }
+            return;
+        }
         let (mut answers, mut cause) = (BTreeMap::new(), RequestError::Overloaded("no lane has answered".into()));
         for page in pages {
             match page.and_then(|page| feed_result::<Answers>(&page)) {

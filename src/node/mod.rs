@@ -46,6 +46,7 @@ pub mod coordinator;
 pub(crate) mod effects;
 pub(crate) mod event;
 pub(crate) mod feed;
+mod feed_survey;
 pub mod fence;
 pub(crate) mod flush;
 pub(crate) mod freshness;

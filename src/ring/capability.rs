@@ -99,6 +99,7 @@ capabilities! {
         SupersededIncrements: "The retry of an increment supersedes an earlier attempt in another TTL generation.",
         BundledPops: "A bundle can pop, and its driver recovers the elements if the outcome is unknown.",
         WholeBundles: "A bundle's writes travel in one message, so a bundle can move data and run any commands of a transaction.",
+        FeedSurveys: "A call of the change feed first asks every member for a summary of its dots.",
     }
 }
 

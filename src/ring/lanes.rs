@@ -103,6 +103,13 @@ impl LaneShare {
         (0..partitions).map(Partition).filter(move |partition| share.contains(*partition))
     }
 
+    /// Returns the first of `partitions` in each other lane that has one.
+    pub(crate) fn first_of_other_lanes(&self, partitions: impl Iterator<Item = Partition>) -> Vec<Partition> {
+        let mut is_found = vec![false; self.map.count.into()];
+        is_found[usize::from(self.lane)] = true;
+        partitions.filter(|at| !std::mem::replace(&mut is_found[self.map.lane_of(*at)], true)).collect()
+    }
+
     /// Returns a modulus such that partitions with the same remainder always share a lane. Peers use it to group their
     /// freshness probes.
     pub(crate) fn modulus(&self) -> u16 {

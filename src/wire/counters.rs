@@ -149,6 +149,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("expired_requests_total", "requests refused because their deadline passed before they could run"),
     ("expired_rows_dropped_total", "expired rows garbage-collected"),
     ("feed_keys_total", "keys that this owner has listed for the change feed"),
+    ("feed_questions_total", "requests for one partition's changes that this owner has received"),
     ("feed_misses_total", "requests for a partition's changes that no owner's log could serve, and that need a reset"),
     ("fenced_messages_total", "messages rejected because their sender is fenced"),
     ("floors_total", "garbage collection passes started after all members agreed on a GC watermark"),

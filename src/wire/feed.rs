@@ -1,19 +1,20 @@
-//! The messages of the change feed. They need cluster version 9, and are encoded by position.
+//! The messages of the change feed. They need cluster version 9 unless they say otherwise, and are encoded by position.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::data::context::Context;
-use crate::data::id::{Incarnation, Namespace};
+use crate::data::context::{Context, Interval};
+use crate::data::id::{Incarnation, Namespace, Partition, mix64};
 
 /// The most keys that one call may ask for.
 pub(crate) const COUNT_MAX: u32 = 10_000;
 /// The longest time for which a call waits for a change.
 pub(crate) const BLOCK_MS_MAX: u64 = 30_000;
 /// The pause between two attempts of a consumer that waits for a change.
-pub(crate) const POLL_MS: u64 = 250;
+pub(crate) const POLL_MS: u64 = 500;
 /// The most fingerprints of one position. Dropping the oldest can only cause a reset.
 pub(super) const FINGERPRINTS_MAX: usize = 16;
 
@@ -107,9 +108,49 @@ pub(crate) enum Answer {
     Declined,
 }
 
-/// A message between the consumer's node and an owner of one partition.
+/// Returns a 48-bit hash of some dots of a partition, in the high bits. The digest of a set of dots is the wrapping sum of its
+/// intervals' digests, so the digests of several partitions and owners can be added.
+pub(crate) fn digest(partition: Partition, Interval { incarnation, first, last }: Interval) -> u64 {
+    [partition.0.into(), incarnation.0, first, last].into_iter().fold(u64::MAX, |hash, word| mix64(hash ^ word)) << 16
+}
+
+/// Describes the replicas that one or more lanes hold of a consumer's partitions.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Summary {
+    /// For each incarnation, the [`digest`] of its dots in all those replicas.
+    pub digests: BTreeMap<Incarnation, u64>,
+    /// The fingerprint of the last serial write of each replica that has one.
+    pub fingerprints: Vec<(Partition, u64)>,
+}
+
+impl Summary {
+    pub fn add_digest(&mut self, incarnation: Incarnation, digest: u64) {
+        let sum = self.digests.entry(incarnation).or_default();
+        *sum = sum.wrapping_add(digest);
+    }
+
+    pub fn merge(&mut self, other: Self) {
+        other.digests.into_iter().for_each(|(incarnation, digest)| self.add_digest(incarnation, digest));
+        self.fingerprints.extend(other.fingerprints);
+    }
+}
+
+/// A message between the consumer's node and another member.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum FeedBody {
     Ask(Question),
     Answer(Answer),
+    /// Asks a lane for its summary of the partitions from `first` to before `end`. The reply goes to the lane of `first`. Needs
+    /// cluster version 10.
+    Survey {
+        first: Partition,
+        end: u16,
+    },
+    /// Answers the survey that was sent to the lane of the partition `asked`. A lane that cannot answer sends no `summary`.
+    /// The lane of `first` also lists one of the surveyed partitions for each other lane of its node.
+    Surveyed {
+        asked: Partition,
+        summary: Option<Summary>,
+        other_lanes: Vec<Partition>,
+    },
 }

@@ -195,6 +195,10 @@ impl Message {
                 let body = LevelBody::Feed { ticket, body: FeedBody::Answer(Answer::Declined) };
                 Some(LevelMessage { partition, body }.into())
             }
+            LevelBody::Feed { ticket, body: FeedBody::Survey { first, .. } } => {
+                let body = FeedBody::Surveyed { asked: partition, summary: None, other_lanes: Vec::new() };
+                Some(LevelMessage { partition: first, body: LevelBody::Feed { ticket, body } }.into())
+            }
             LevelBody::DecidedRead(body) => {
                 PeerMessage { partition, body: *body }.refused(name, refusal).map(Self::from)
             }

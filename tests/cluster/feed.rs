@@ -113,3 +113,22 @@ fn a_restore_resets_every_range_and_keeps_the_notification_setting() {
         assert_eq!(cluster.resp(2).await.flat("CONFIG GET notify-keyspace-events").await[1], "xE");
     });
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiting_consumer_asks_no_partition_while_nothing_is_written() {
+    let (cluster, client) = start().await;
+    let mut feed = client.changes("$");
+    feed.next_page().await.unwrap();
+    for number in 0..50 {
+        client.set(format!("k{number}"), "v").await.unwrap();
+    }
+    expect_keys(&mut feed, 50).await;
+    let mut resp = cluster.resp(1).await;
+    until("a wait asks no partition", WAIT_MAX, async || {
+        let questions = cluster.total("feed_questions_total").await;
+        let cursor = feed.next_page().await.unwrap().cursor;
+        let reply = resp.flat(&format!("TW.CHANGES {cursor} BLOCK 1000")).await;
+        reply == [cursor.as_str(), ":1"] && cluster.total("feed_questions_total").await == questions
+    })
+    .await;
+}

@@ -545,7 +545,7 @@ impl Lane {
             }
             Arrival::Feed { round, reply } => {
                 let ticket = self.ticket();
-                self.taken += round.questions.len();
+                self.taken += round.work.inputs();
                 self.scans.insert(ticket, reply);
                 self.core.handle(now, Event::Feed { ticket, round }, overlay, out)?;
             }

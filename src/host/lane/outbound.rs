@@ -244,6 +244,9 @@ pub(crate) fn encoded_size(message: &Message) -> usize {
         Some(LevelBody::Feed { body: FeedBody::Answer(feed::Answer::Page { keys, .. }), .. }) => {
             return keys.iter().fold(128, |sum, key| sum + 4 + key.len());
         }
+        Some(LevelBody::Feed { body: FeedBody::Surveyed { summary: Some(summary), .. }, .. }) => {
+            return 256 + 20 * (summary.digests.len() + summary.fingerprints.len());
+        }
         Some(LevelBody::Feed { .. }) => return 256,
         Some(LevelBody::Zone { body: ZoneBody::Reply { response, .. }, .. }) => {
             return 1024 + response.result.as_ref().map_or(0, reply_bytes);

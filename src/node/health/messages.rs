@@ -35,7 +35,7 @@ pub(super) fn as_question(message: &Message) -> Option<Timing> {
         (_, Some(LevelBody::Round { probe, .. })) => Some(Timing::Prompt(probe.round)),
         (Some(Body::Replicate { .. } | Body::Repair { ticket: Some(_), .. }), _)
         | (Some(Body::AskTallied { .. } | Body::Scan { .. }), _)
-        | (_, Some(LevelBody::Feed { body: FeedBody::Ask(_), .. }))
+        | (_, Some(LevelBody::Feed { body: FeedBody::Ask(_) | FeedBody::Survey { .. }, .. }))
         | (_, Some(LevelBody::DecidedRead(_) | LevelBody::RecentReply(RecentReply::Ask { .. })))
         | (_, Some(LevelBody::Serial(SerialBody::Ask { .. } | SerialBody::Survey { .. } | SerialBody::Ping))) => {
             Some(Timing::Untimed)
@@ -59,6 +59,7 @@ pub(super) fn as_answer(message: &Message) -> Option<Timing> {
         (_, Some(LevelBody::RoundReply { reply, .. })) if reply.lanes > 0 => Some(Timing::Prompt(reply.round)),
         (Some(Body::ScanReply { page: Ok(_), .. }), _)
         | (_, Some(LevelBody::Feed { body: FeedBody::Answer(Answer::Page { .. } | Answer::Reset(_)), .. }))
+        | (_, Some(LevelBody::Feed { body: FeedBody::Surveyed { summary: Some(_), .. }, .. }))
         | (_, Some(LevelBody::Forwarding(Forwarding { leg: Leg::Direct, body: ForwardingBody::Clock { .. } })))
         | (_, Some(LevelBody::RecentReply(RecentReply::Found { .. })))
         | (_, Some(LevelBody::Serial(SerialBody::Reply { .. } | SerialBody::Report { .. })))

@@ -54,6 +54,7 @@ impl Shard {
         question: &Question,
         overlay: &Overlay,
     ) -> Result<Answer, StoreError> {
+        self.stats.add("feed_questions_total", 1);
         let serves = self.view.is_holder(partition, self.options.me) && !self.replica.is_replaying(partition);
         let Some(state) = self.replica.loaded(partition).filter(|_| serves) else { return Ok(Answer::Declined) };
         let Some(majority) = self.majority_dots(partition, &state.seen) else { return Ok(Answer::Declined) };

@@ -9,7 +9,7 @@ use crate::data::id::{NodeId, Partition, mix64};
 use crate::data::op::RequestError;
 use crate::node::coordinator::not_in_layout;
 use crate::node::effects::Effects;
-use crate::node::feed::{Answers, Round};
+use crate::node::feed::{Answers, Questions, Round, Work};
 use crate::node::io::RequestTicket;
 use crate::node::replica::Overlay;
 use crate::storage::StoreError;
@@ -28,7 +28,7 @@ pub(super) struct PendingRound {
     pub due_us: u64,
     deadline_us: u64,
     ticket: Ticket,
-    round: Arc<Round>,
+    questions: Arc<Questions>,
     open: BTreeMap<Partition, Search>,
     answers: Answers,
 }
@@ -50,11 +50,11 @@ impl PendingRound {
         search.awaited.retain(|node| *node != from);
         match answer {
             Answer::Declined => {}
-            Answer::Reset(start) if self.round.questions[&partition].position.is_some() => search.resets.push(start),
+            Answer::Reset(start) if self.questions[&partition].position.is_some() => search.resets.push(start),
             mut answer => {
                 // The page rules out a rollback, so the owners that asked for a reset may continue from this position too.
                 if let Answer::Page { position, .. } = &mut answer
-                    && let Some(asked) = &self.round.questions[&partition].position
+                    && let Some(asked) = &self.questions[&partition].position
                 {
                     for start in &search.resets {
                         position.get_or_insert_with(|| asked.clone()).add_fingerprints(start);
@@ -78,7 +78,7 @@ impl Shard {
     ) -> Result<(), StoreError> {
         let me = self.options.me;
         let refusal = match self.view.takes_requests(me) {
-            true if self.feeds.len() < ROUNDS_MAX => None,
+            true if self.feeds.len() + self.surveys.pending.len() < ROUNDS_MAX => None,
             true => Some(RequestError::Overloaded("too many consumers are reading the change feed".into())),
             false => Some(not_in_layout(&self.view, me)),
         };
@@ -86,19 +86,27 @@ impl Shard {
             out.pages.push((client, Err(error)));
             return Ok(());
         }
+        let deadline_us = now.mono_us + round.timeout_us.clamp(1, self.options.settle_us.max(1));
+        let questions = match &round.work {
+            Work::Survey { partitions, members } => {
+                return self.start_survey((client, deadline_us), partitions.clone(), members, overlay, out);
+            }
+            Work::Questions(questions) => questions.clone(),
+        };
         // The order changes every second, so that an owner that receives no writes or reports cannot stall the feed.
         let rank =
             |node: &NodeId| (!self.coordinator.peers.is_unresponsive(*node), mix64(node.0 ^ (now.mono_us >> 20)));
         let mut open = BTreeMap::new();
-        for &partition in round.questions.keys().filter(|partition| self.replica.share.contains(**partition)) {
+        for &partition in questions.keys().filter(|partition| self.replica.share.contains(**partition)) {
             let mut unasked: Vec<NodeId> = self.view.holders(partition).filter(|node| self.view.is_up(*node)).collect();
             unasked.sort_by_key(rank);
             open.insert(partition, Search { unasked, ..Search::default() });
         }
-        let (ticket, deadline_us) =
-            (self.tickets.issue(), now.mono_us + round.timeout_us.clamp(1, self.options.settle_us.max(1)));
-        self.feeds
-            .insert(ticket, PendingRound { client, due_us: 0, deadline_us, ticket, round, open, answers: Vec::new() });
+        let ticket = self.tickets.issue();
+        self.feeds.insert(
+            ticket,
+            PendingRound { client, due_us: 0, deadline_us, ticket, questions, open, answers: Vec::new() },
+        );
         self.widen_feed_round(now, ticket, overlay, out)
     }
 
@@ -108,6 +116,7 @@ impl Shard {
         overlay: &Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
+        self.surveys.expire(now.mono_us, out);
         let due: Vec<Ticket> = self.feeds.values().filter(|it| it.due_us <= now.mono_us).map(|it| it.ticket).collect();
         due.into_iter().try_for_each(|ticket| self.widen_feed_round(now, ticket, overlay, out))
     }
@@ -145,6 +154,13 @@ impl Shard {
                 pending.record(partition, from, answer);
                 self.ask_next_owners(now, pending, &[partition], overlay, out)
             }
+            FeedBody::Survey { first, end } => {
+                self.answer_survey((from, partition, ticket), first.0..end, overlay, out)
+            }
+            FeedBody::Surveyed { asked, summary, other_lanes } => {
+                self.surveys.record((from, asked, ticket), summary, other_lanes, out);
+                Ok(())
+            }
         }
     }
 
@@ -168,7 +184,7 @@ impl Shard {
                     break;
                 };
                 search.awaited.push(node);
-                let question = &pending.round.questions[&partition];
+                let question = &pending.questions[&partition];
                 if node != self.options.me {
                     out.send_level(node, partition, LevelBody::Feed { ticket, body: FeedBody::Ask(question.clone()) });
                     break;

@@ -17,12 +17,13 @@
 //! | `status` | reports statistics, alarms and per-key diagnostics |
 //! | `steps` | divides background work into steps for the scheduler |
 //! | `scans`, `key_listing` | list the keys of a partition |
-//! | `feed`, `changes` | ask and answer the questions of the change feed |
+//! | `feed`, `changes`, `feed_survey` | ask and answer the questions and surveys of the change feed |
 
 mod changes;
 mod dispatch;
 mod expiries;
 mod feed;
+mod feed_survey;
 mod flushes;
 mod forwarding;
 mod health;
@@ -106,6 +107,7 @@ pub struct Shard {
     condition_changes: Vec<(NodeCondition, bool)>,
     scans: BTreeMap<Ticket, PendingScan>,
     feeds: BTreeMap<Ticket, feed::PendingRound>,
+    surveys: feed_survey::Surveys,
     key_lister: key_listing::KeyLister,
     tickets: Tickets,
     /// The time at which the shard next looks for the peers that its requests await.
@@ -193,6 +195,7 @@ impl Shard {
             condition_changes: Vec::new(),
             scans: BTreeMap::new(),
             feeds: BTreeMap::new(),
+            surveys: Default::default(),
             key_lister: key_listing::KeyLister::new(options.objects_bytes / 8),
             tickets: Tickets::starting_at(tickets),
             review_us: now.mono_us,
@@ -383,6 +386,7 @@ impl Shard {
     pub(crate) fn deadlines_due_us(&self) -> u64 {
         let requests = self.scans.values().map(PendingScan::due_us).chain(self.coordinator.poll_timeout());
         let requests = requests.chain(self.feeds.values().map(|round| round.due_us));
+        let requests = requests.chain(self.surveys.pending.values().map(|survey| survey.deadline_us));
         let due_us = requests
             .chain(self.replica.recent.forwarded.due_us())
             .chain(self.expiries.due_us)
@@ -460,6 +464,7 @@ impl Shard {
         self.held.fail_all(out, &error(false));
         self.fail_scans(out, &error);
         out.pages.extend(std::mem::take(&mut self.feeds).into_values().map(|round| (round.client, Err(error(false)))));
+        self.surveys.expire(u64::MAX, out);
         self.background.flushes.fail_all(out, &error(false));
     }
 

@@ -4,7 +4,7 @@ use super::*;
 use crate::data::failure::ErrorKind;
 use crate::data::id::{Namespace, Partition, StoreId};
 use crate::data::op::RequestError;
-use crate::node::feed::Call;
+use crate::node::feed::{Call, Work};
 use crate::wire::feed::{Changes, Query};
 
 const HOUR_US: u64 = 3_600_000_000;
@@ -439,4 +439,47 @@ fn a_log_keeps_its_size_under_light_load_and_nothing_under_heavy_load() {
     // Replication trims an entry within 25 seconds, before it would leave its log record.
     let (_, entries) = run(8, 100);
     assert!(entries <= 8 * 25, "{entries}");
+}
+
+#[test]
+fn an_idle_call_asks_no_partition_and_reads_nothing() {
+    for (nodes, absent) in [(3, None), (5, None), (5, Some(4_usize))] {
+        let cluster = &mut Cluster::of(&["z"; 5][..nodes], 8);
+        let mut consumer = Consumer::from_now(cluster);
+        fill(cluster, 20, "old");
+        cluster.serially(0, put("v")).unwrap();
+        if let Some(absent) = absent {
+            cluster.view = cluster.view.with_up(cluster.nodes[absent].0, false);
+        }
+        consumer.catch_up(cluster);
+        consumer.page(cluster).unwrap();
+        let (cursor, questions) = (consumer.query.cursor.clone(), cluster.count("feed_questions_total"));
+        cluster.take_reads();
+        let page = consumer.page(cluster).unwrap();
+        assert!(page.caught_up && page.is_empty() && page.cursor == cursor);
+        assert_eq!((cluster.count("feed_questions_total"), cluster.take_reads()), (questions, 0));
+
+        cluster.run(0, "k0", put("new"));
+        consumer.catch_up(cluster);
+        assert_eq!((&consumer.mirror["k0"], consumer.resets), (&text("new"), 0));
+    }
+}
+
+#[test]
+fn a_survey_does_not_trust_an_owner_that_has_missed_a_write() {
+    let cluster = &mut Cluster::new();
+    let mut consumer = Consumer::from_now(cluster);
+    cluster.lagging = Some(0);
+    let request = cluster.request("k0", put("v"), own_quorum());
+    cluster.call(1, request, Terms::default()).0.result.unwrap();
+    cluster.wait(4);
+    assert_eq!(consumer.page(cluster).unwrap().keys, ["k0"]);
+}
+
+#[test]
+fn version_9_gets_no_survey() {
+    let cluster = &mut Cluster::new();
+    cluster.set_version(9);
+    let mut call = Call::new(&Consumer::from_now(cluster).query, &cluster.view).unwrap();
+    assert!(matches!(call.next_round().unwrap().work, Work::Questions(_)));
 }

@@ -536,6 +536,13 @@ fn increments() -> String {
     pin("PeerFrame", [PeerFrame::WithIncrements { epoch: 7, messages, lists: vec![(list.into(), vec![0])] }])
 }
 
+fn together() -> String {
+    let path = path::Path::new(Component::Counter, "p");
+    let list = vec![TalliedIncrement { op_id: OpId([3; 16]), dot: dot(5), key: Key::new("k"), path }];
+    let bodies = vec![Body::ReplicateAck { ticket: 7, result: Err(Refusal::Syncing) }];
+    pin("LevelBody", [LevelBody::Together(Together { bodies, increments: Some(list.into()) })])
+}
+
 fn command_steps() -> String {
     let steps = [
         StepOp::ConfirmKey,
@@ -642,10 +649,12 @@ fn the_samples_of_version_9_keep_their_encodings() {
 
 #[test]
 fn the_samples_of_version_10_keep_their_encodings() {
-    let increment =
-        TalliedIncrement { op_id: OpId([1; 16]), dot: dot(2), key: Key::new("k"), path: Path::deadline(Generation(3)) };
-    let bodies = vec![Body::ReplicateAck { ticket: 7, result: Err(Refusal::Syncing) }];
-    let actual = pin("LevelBody", [LevelBody::Together(Together { bodies, increments: Some(vec![increment].into()) })]);
+    let summary = feed::Summary { digests: [(Incarnation(21), 5)].into(), fingerprints: vec![(Partition(3), 9)] };
+    let bodies = [
+        FeedBody::Survey { first: Partition(2), end: 4 },
+        FeedBody::Surveyed { asked: Partition(2), summary: Some(summary), other_lanes: vec![Partition(3)] },
+    ];
+    let actual = pin("LevelBody", bodies.map(|body| LevelBody::Feed { ticket: 7, body })) + &together();
     let golden = super::read(Path::new("tests/compat/version-10/messages.txt"));
     assert!(actual == golden, "an encoding has changed; this build writes:\n{actual}");
 }
