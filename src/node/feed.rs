@@ -19,7 +19,7 @@ use crate::ring::slot::slots_of;
 use crate::ring::view::View;
 use crate::wire::carriers::scan::feed_result;
 use crate::wire::codec;
-use crate::wire::feed::{Answer, COUNT_MAX, Changes, Position, Query, Question};
+use crate::wire::feed::{Answer, COUNT_MAX, Changes, Folded, Position, Query, Question};
 use crate::wire::feed_cursor::Cursor;
 
 /// The most log entries and keys that one round reads, because one lane may have to read all of them in one batch.
@@ -56,7 +56,8 @@ impl Work {
     }
 }
 
-pub(crate) type Questions = BTreeMap<Partition, Question>;
+/// Each question has the dots that its position omits.
+pub(crate) type Questions = BTreeMap<Partition, (Question, Option<Folded>)>;
 
 pub(super) type Answers = Vec<(Partition, Result<Answer, RequestError>)>;
 
@@ -74,6 +75,8 @@ pub(crate) struct Call {
     cursor: Cursor,
     survey: Option<Survey>,
     is_surveyed: bool,
+    /// True if every member can read a compact cursor.
+    may_fold: bool,
     waiting: VecDeque<Task>,
     asked: Vec<Task>,
     rounds: u32,
@@ -106,7 +109,9 @@ impl Call {
         let is_foreign = std::mem::replace(&mut cursor.source, source) != source;
         let start_of = |shard: u16| (u32::from(shard) * u32::from(partitions) / u32::from(shards)) as u16;
         let share = start_of(shard)..start_of(shard + 1);
-        cursor.positions.retain(|partition, _| !is_foreign && share.contains(&partition.0));
+        let may_fold = view.has(Capability::FoldedCursors);
+        let is_usable = !is_foreign && (may_fold || cursor.folded.is_empty());
+        cursor.retain(|partition| is_usable && share.contains(&partition.0));
         let first = cursor.first.clamp(share.start, share.end);
         let in_turn = (first..share.end).chain(share.start..first).map(Partition);
         Ok(Self {
@@ -115,6 +120,7 @@ impl Call {
             cursor,
             survey: view.has(Capability::FeedSurveys).then(|| Survey::new(view, share)).flatten(),
             is_surveyed: false,
+            may_fold,
             waiting: in_turn.map(|partition| Task { partition, backlog: 0, reset: None }).collect(),
             asked: Vec::new(),
             rounds: 0,
@@ -157,11 +163,11 @@ impl Call {
                 0 => listed.min(left),
                 wanted => wanted.min(u64::from(left)) as u32,
             };
-            let position = match task.reset.clone() {
-                Some(start) => Some(Position { unlisted: Some(0), ..start }),
-                None => self.cursor.positions.get(&task.partition).cloned(),
+            let (position, folded) = match task.reset.clone() {
+                Some(start) => (Some(Position { unlisted: Some(0), ..start }), None),
+                None => (self.cursor.positions.get(&task.partition).cloned(), self.cursor.folded_at(task.partition)),
             };
-            questions.insert(task.partition, Question { namespace: self.query.namespace, position, limit });
+            questions.insert(task.partition, (Question { namespace: self.query.namespace, position, limit }, folded));
             self.asked.push(task);
             left -= limit;
         }
@@ -195,7 +201,11 @@ impl Call {
         if let Some(survey) = self.survey.as_mut().filter(|_| !self.is_surveyed) {
             self.is_surveyed = true;
             survey.accept(pages);
-            if survey.is_caught_up(&self.cursor) {
+            if survey.has_revived(&self.cursor) {
+                // Each further write of that incarnation would reset a partition, so the cursor gives up its digests at once.
+                let folded = self.cursor.folded.clone();
+                self.cursor.retain(|partition| !folded.contains_key(&partition));
+            } else if survey.is_caught_up(&self.cursor) {
                 self.waiting.clear();
             }
             return;
@@ -225,14 +235,16 @@ impl Call {
                 || self.rounds > 2 && self.keys.len() + keys.len() > self.query.count as usize;
         }
         match answer {
-            Answer::Reset(start) if self.query.cursor == "$" => {
-                self.cursor.positions.insert(partition, start);
-            }
+            Answer::Reset(start) if self.query.cursor == "$" => self.cursor.restart(partition, start),
             Answer::Reset(start) => self.waiting.push_back(Task { partition, backlog: 0, reset: Some(start) }),
             Answer::Page { position, keys, backlog } if !self.has_overflowed => {
                 if let Some(position) = position {
-                    self.resets.extend(task.reset.map(|_| partition));
-                    self.cursor.positions.insert(partition, position);
+                    if task.reset.is_some() {
+                        self.resets.insert(partition);
+                        self.cursor.restart(partition, position);
+                    } else {
+                        self.cursor.advance(partition, position);
+                    }
                     if self.rounds > 1 {
                         self.cursor.first = partition.0 + 1;
                     }
@@ -250,7 +262,7 @@ impl Call {
     }
 
     /// Returns the reply. It fails if no partition has answered, or if a cursor that starts now would lack a partition.
-    pub fn finish(self) -> Result<Changes, RequestError> {
+    pub fn finish(mut self) -> Result<Changes, RequestError> {
         let caught_up = match self.error {
             Some(error) if !self.has_answer || self.query.cursor == "$" => return Err(error),
             Some(_) => false,
@@ -264,6 +276,10 @@ impl Call {
                 _ => resets.push(first..=last),
             }
         }
-        Ok(Changes { cursor: self.cursor.encode(), keys: self.keys.into_iter().collect(), resets, caught_up })
+        if let Some(survey) = self.survey.as_ref().filter(|_| self.may_fold) {
+            survey.fold_ended(&mut self.cursor);
+        }
+        let cursor = if self.may_fold { self.cursor.encode_compact() } else { self.cursor.encode() };
+        Ok(Changes { cursor, keys: self.keys.into_iter().collect(), resets, caught_up })
     }
 }

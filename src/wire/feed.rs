@@ -1,6 +1,6 @@
 //! The messages of the change feed. They need cluster version 9 unless they say otherwise, and are encoded by position.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
@@ -114,6 +114,25 @@ pub(crate) fn digest(partition: Partition, Interval { incarnation, first, last }
     [partition.0.into(), incarnation.0, first, last].into_iter().fold(u64::MAX, |hash, word| mix64(hash ^ word)) << 16
 }
 
+/// Stands for the dots that some ended incarnations have in one position.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Folded {
+    pub incarnations: BTreeSet<Incarnation>,
+    pub digest: u64,
+}
+
+impl Folded {
+    /// Returns the dots of these incarnations in `context`, if they are exactly the folded ones.
+    pub fn find_in(&self, partition: Partition, context: &Context) -> Option<Context> {
+        let (mut dots, mut sum) = (Context::default(), 0_u64);
+        for interval in context.intervals().filter(|interval| self.incarnations.contains(&interval.incarnation)) {
+            dots.insert_interval(interval);
+            sum = sum.wrapping_add(digest(partition, interval));
+        }
+        (sum == self.digest).then_some(dots)
+    }
+}
+
 /// Describes the replicas that one or more lanes hold of a consumer's partitions.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Summary {
@@ -121,6 +140,10 @@ pub(crate) struct Summary {
     pub digests: BTreeMap<Incarnation, u64>,
     /// The fingerprint of the last serial write of each replica that has one.
     pub fingerprints: Vec<(Partition, u64)>,
+    /// The incarnations under which the lanes allocate dots.
+    pub running: BTreeSet<Incarnation>,
+    /// The number of hints that the lanes store. A hint may hold dots that no owner has.
+    pub hints: u64,
 }
 
 impl Summary {
@@ -132,6 +155,8 @@ impl Summary {
     pub fn merge(&mut self, other: Self) {
         other.digests.into_iter().for_each(|(incarnation, digest)| self.add_digest(incarnation, digest));
         self.fingerprints.extend(other.fingerprints);
+        self.running.extend(other.running);
+        self.hints = self.hints.saturating_add(other.hints);
     }
 }
 
@@ -153,4 +178,6 @@ pub(crate) enum FeedBody {
         summary: Option<Summary>,
         other_lanes: Vec<Partition>,
     },
+    /// Like `Ask`, for a position that also has the folded dots. Needs cluster version 10.
+    AskFolded(Question, Box<Folded>),
 }

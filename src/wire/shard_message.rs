@@ -191,7 +191,7 @@ impl Message {
                 let reply = ProbeReply { round: probe.round, lanes: 0, contexts: Default::default() };
                 Some(LevelMessage { partition, body: LevelBody::RoundReply { reply, known: Vec::new() } }.into())
             }
-            LevelBody::Feed { ticket, body: FeedBody::Ask(_) } => {
+            LevelBody::Feed { ticket, body: FeedBody::Ask(_) | FeedBody::AskFolded(..) } => {
                 let body = LevelBody::Feed { ticket, body: FeedBody::Answer(Answer::Declined) };
                 Some(LevelMessage { partition, body }.into())
             }

@@ -132,3 +132,31 @@ async fn a_waiting_consumer_asks_no_partition_while_nothing_is_written() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn crashes_of_all_nodes_add_only_the_names_of_incarnations_to_a_cursor() {
+    let (mut cluster, _) = start().await;
+    let mut first_bytes = None;
+    for crashes in 0..3_usize {
+        if crashes > 0 {
+            for number in 1..=3 {
+                cluster.kill(number).await;
+            }
+            cluster.start_all().await;
+        }
+        let client = cluster.client_in_sync(WAIT_MAX).await;
+        for number in 1..=3 {
+            let writes = (0..100).map(|key| format!("TW.WITH WRITE local-quorum -- SET k{key} v"));
+            assert_eq!(cluster.resp(number).await.pipeline(writes).await, ["+OK"; 100]);
+        }
+        // Two equal cursors with a round of anti-entropy between them have all writes.
+        let mut last = String::new();
+        until("the cursor has its first size", WAIT_MAX, async || {
+            tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+            let Ok(page) = client.changes("$").next_page().await else { return false };
+            std::mem::replace(&mut last, page.cursor) == last
+                && last.len() <= *first_bytes.get_or_insert(last.len()) + 3 * 12 * crashes
+        })
+        .await;
+    }
+}

@@ -247,6 +247,9 @@ pub(crate) fn encoded_size(message: &Message) -> usize {
         Some(LevelBody::Feed { body: FeedBody::Surveyed { summary: Some(summary), .. }, .. }) => {
             return 256 + 20 * (summary.digests.len() + summary.fingerprints.len());
         }
+        Some(LevelBody::Feed { body: FeedBody::AskFolded(_, folded), .. }) => {
+            return 256 + 9 * folded.incarnations.len();
+        }
         Some(LevelBody::Feed { .. }) => return 256,
         Some(LevelBody::Zone { body: ZoneBody::Reply { response, .. }, .. }) => {
             return 1024 + response.result.as_ref().map_or(0, reply_bytes);

@@ -35,7 +35,8 @@ pub(super) fn as_question(message: &Message) -> Option<Timing> {
         (_, Some(LevelBody::Round { probe, .. })) => Some(Timing::Prompt(probe.round)),
         (Some(Body::Replicate { .. } | Body::Repair { ticket: Some(_), .. }), _)
         | (Some(Body::AskTallied { .. } | Body::Scan { .. }), _)
-        | (_, Some(LevelBody::Feed { body: FeedBody::Ask(_) | FeedBody::Survey { .. }, .. }))
+        | (_, Some(LevelBody::Feed { body: FeedBody::Ask(_) | FeedBody::AskFolded(..), .. }))
+        | (_, Some(LevelBody::Feed { body: FeedBody::Survey { .. }, .. }))
         | (_, Some(LevelBody::DecidedRead(_) | LevelBody::RecentReply(RecentReply::Ask { .. })))
         | (_, Some(LevelBody::Serial(SerialBody::Ask { .. } | SerialBody::Survey { .. } | SerialBody::Ping))) => {
             Some(Timing::Untimed)

@@ -10,7 +10,7 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::{Overlay, Replica};
 use crate::storage::StoreError;
 use crate::wire::carriers::scan::ScanMode;
-use crate::wire::feed::{Answer, Position, Question};
+use crate::wire::feed::{Answer, Folded, Position, Question};
 
 /// A page ends early if its log entries are larger than this on average.
 const ENTRY_BYTES: usize = 256;
@@ -45,6 +45,20 @@ impl Shard {
             0 => Some(Vec::new()),
             last => self.replica.serial_fingerprint(overlay, partition, last)?.map(|own| vec![own]),
         })
+    }
+
+    /// Returns `question` with the folded dots in its position. If this owner knows no context that has exactly those dots, the
+    /// question asks for a reset instead.
+    pub(super) fn unfold(&self, partition: Partition, question: &Question, folded: &Folded) -> Question {
+        let own = self.replica.loaded(partition).into_iter().flat_map(|state| [&state.seen, &state.log_start]);
+        let reports = &self.background.repair.anti_entropy;
+        let reported = self.view.holders(partition).filter_map(|node| reports.last_said(node, partition));
+        let dots = own.chain(reported).find_map(|context| folded.find_in(partition, context));
+        let position = question.position.clone().zip(dots).map(|(mut position, dots)| {
+            position.seen.join(&dots);
+            position
+        });
+        Question { namespace: question.namespace, position, limit: question.limit }
     }
 
     pub(super) fn list_changes(

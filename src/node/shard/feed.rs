@@ -50,11 +50,11 @@ impl PendingRound {
         search.awaited.retain(|node| *node != from);
         match answer {
             Answer::Declined => {}
-            Answer::Reset(start) if self.questions[&partition].position.is_some() => search.resets.push(start),
+            Answer::Reset(start) if self.questions[&partition].0.position.is_some() => search.resets.push(start),
             mut answer => {
                 // The page rules out a rollback, so the owners that asked for a reset may continue from this position too.
                 if let Answer::Page { position, .. } = &mut answer
-                    && let Some(asked) = &self.questions[&partition].position
+                    && let Some(asked) = &self.questions[&partition].0.position
                 {
                     for start in &search.resets {
                         position.get_or_insert_with(|| asked.clone()).add_fingerprints(start);
@@ -149,6 +149,10 @@ impl Shard {
                 out.send_level(from, partition, LevelBody::Feed { ticket, body });
                 Ok(())
             }
+            FeedBody::AskFolded(question, folded) => {
+                let body = FeedBody::Ask(self.unfold(partition, &question, &folded));
+                self.handle_feed_message(now, (from, partition, ticket), body, overlay, out)
+            }
             FeedBody::Answer(answer) => {
                 let Some(mut pending) = self.feeds.remove(&ticket) else { return Ok(()) };
                 pending.record(partition, from, answer);
@@ -184,12 +188,17 @@ impl Shard {
                     break;
                 };
                 search.awaited.push(node);
-                let question = &pending.questions[&partition];
+                let (question, folded) = &pending.questions[&partition];
                 if node != self.options.me {
-                    out.send_level(node, partition, LevelBody::Feed { ticket, body: FeedBody::Ask(question.clone()) });
+                    let body = match folded {
+                        Some(folded) => FeedBody::AskFolded(question.clone(), Box::new(folded.clone())),
+                        None => FeedBody::Ask(question.clone()),
+                    };
+                    out.send_level(node, partition, LevelBody::Feed { ticket, body });
                     break;
                 }
-                let answer = self.list_changes(now, partition, question, overlay)?;
+                let unfolded = folded.as_ref().map(|folded| self.unfold(partition, question, folded));
+                let answer = self.list_changes(now, partition, unfolded.as_ref().unwrap_or(question), overlay)?;
                 pending.record(partition, node, answer);
             }
         }

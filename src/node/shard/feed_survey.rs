@@ -125,7 +125,9 @@ impl Shard {
 
     /// Summarizes this lane's replicas of `partitions`. Returns `None` if the context of one does not describe its writes.
     fn summarize(&mut self, partitions: Range<u16>, overlay: &Overlay) -> Result<Option<Summary>, StoreError> {
-        let (me, replica, mut summary) = (self.options.me, &self.replica, Summary::default());
+        let (me, replica) = (self.options.me, &self.replica);
+        let mut summary =
+            Summary { running: [replica.incarnation].into(), hints: self.hints.count, ..Summary::default() };
         let is_held = |partition: &Partition| replica.share.contains(*partition) && self.view.is_holder(*partition, me);
         for partition in partitions.map(Partition).filter(is_held) {
             let Some(state) = replica.loaded(partition).filter(|_| !replica.is_replaying(partition)) else {

@@ -6,6 +6,7 @@ use crate::data::id::{Namespace, Partition, StoreId};
 use crate::data::op::RequestError;
 use crate::node::feed::{Call, Work};
 use crate::wire::feed::{Changes, Query};
+use crate::wire::feed_cursor::Cursor;
 
 const HOUR_US: u64 = 3_600_000_000;
 
@@ -482,4 +483,124 @@ fn version_9_gets_no_survey() {
     cluster.set_version(9);
     let mut call = Call::new(&Consumer::from_now(cluster).query, &cluster.view).unwrap();
     assert!(matches!(call.next_round().unwrap().work, Work::Questions(_)));
+}
+
+/// Restarts every node with a new incarnation, as after a crash of all nodes.
+fn crash_all(cluster: &mut Cluster) {
+    for (id, shard, store) in &mut cluster.nodes {
+        let options = ShardOptions { tail_lost: true, ..ShardOptions::new(*id) };
+        let (view, mut overlay) = (Arc::new(cluster.view.clone()), Overlay::new(&*store as &dyn Storage));
+        let incarnation = Incarnation(id.0 ^ cluster.now.mono_us);
+        *shard = Shard::start(options, view, incarnation, cluster.now, &mut overlay).unwrap();
+        store.commit(&overlay.into_batch(), false).unwrap();
+    }
+    cluster.wait(5);
+}
+
+/// Lets every node write `value` to the same `count` keys, and returns their mirror.
+fn fill_from_all(cluster: &mut Cluster, count: usize, value: &str) -> BTreeMap<String, Reply> {
+    let keys = Vec::from_iter((0..count).map(|number| format!("k{number}")));
+    for key in &keys {
+        for node in 0..3 {
+            let request = cluster.request(key, put(value), own_quorum());
+            cluster.call(node, request, Terms::default()).0.result.unwrap();
+        }
+    }
+    keys.into_iter().map(|key| (key, text(value))).collect()
+}
+
+fn ended_in(consumer: &Consumer) -> usize {
+    Cursor::decode(&consumer.query.cursor).unwrap().ended.len()
+}
+
+#[test]
+fn a_crash_of_all_nodes_adds_nothing_to_the_positions_of_a_cursor() {
+    let cluster = &mut Cluster::of(&["z"; 3], 16);
+    let (mut consumer, mut first_bytes) = (Consumer::from_now(cluster), None);
+    consumer.query.count = 100;
+    for crashes in 0..4_usize {
+        let expected = fill_from_all(cluster, 40, &crashes.to_string());
+        // The consumer lists these writes only after their incarnations have ended.
+        crash_all(cluster);
+        consumer.catch_up(cluster);
+        assert_eq!((&consumer.mirror, consumer.resets), (&expected, 0));
+        for reader in [&consumer, &Consumer::from_now(cluster)] {
+            assert_eq!(ended_in(reader), 3 * (crashes + 1));
+            // Each ended incarnation is named once, in at most nine bytes.
+            let bytes = reader.query.cursor.len() - 12 * ended_in(reader);
+            assert!(bytes <= *first_bytes.get_or_insert(bytes), "{bytes} after {first_bytes:?}");
+        }
+        let questions = cluster.count("feed_questions_total");
+        assert!(consumer.page(cluster).unwrap().caught_up);
+        assert_eq!(cluster.count("feed_questions_total"), questions);
+    }
+}
+
+#[test]
+fn a_rollback_of_all_disks_resets_a_folded_cursor_unless_it_loses_nothing() {
+    // The disks are copied before, amid and after the last writes of the folded incarnations.
+    for (copied_after, resets) in [(0, 1_usize), (1, 1), (2, 0)] {
+        for pause in [0, 30] {
+            let cluster = &mut Cluster::new();
+            let (mut consumer, mut copies) = (Consumer::from_now(cluster), Vec::new());
+            for writes in 0..=2 {
+                if writes > 0 {
+                    fill_from_all(cluster, writes, "old");
+                }
+                consumer.catch_up(cluster);
+                if writes == copied_after {
+                    copies = Vec::from_iter((0..3).map(|node| cluster.copy_disk(node)));
+                }
+            }
+            crash_all(cluster);
+            consumer.catch_up(cluster);
+            assert_eq!((ended_in(&consumer), consumer.resets), (3, 0));
+
+            cluster.nodes.iter_mut().zip(copies).for_each(|(node, copy)| node.2 = copy);
+            crash_all(cluster);
+            // The nodes write more than the rollback has lost, so a count of the dots would not reveal it.
+            (0..4).for_each(|_| drop(fill_from_all(cluster, 1, "new")));
+            // Only a consumer that must be reset anyway may lag beyond the log.
+            cluster.wait(pause * resets as u64);
+            consumer.catch_up(cluster);
+            let mut expected = BTreeMap::from([("k0".to_string(), text("new"))]);
+            expected.extend((copied_after == 2).then(|| ("k1".to_string(), text("old"))));
+            assert_eq!((&consumer.mirror, consumer.resets), (&expected, resets), "{copied_after} {pause}");
+        }
+    }
+}
+
+#[test]
+fn a_folded_incarnation_that_writes_again_causes_one_reset() {
+    let cluster = &mut Cluster::new();
+    let mut consumer = Consumer::from_now(cluster);
+    restart_all(cluster, InjectedBug::None);
+    cluster.wait(5);
+    fill_from_all(cluster, 1, "old");
+    crash_all(cluster);
+    consumer.catch_up(cluster);
+    assert_eq!(ended_in(&consumer), 3);
+
+    restart_all(cluster, InjectedBug::None);
+    cluster.wait(5);
+    for value in ["a", "b"] {
+        let expected = fill_from_all(cluster, 2, value);
+        consumer.catch_up(cluster);
+        assert_eq!((&consumer.mirror, consumer.resets), (&expected, 1));
+    }
+}
+
+#[test]
+fn the_incarnation_of_an_absent_member_is_not_folded() {
+    let cluster = &mut Cluster::new();
+    let mut consumer = Consumer::from_now(cluster);
+    fill_from_all(cluster, 1, "old");
+    let whole = cluster.view.clone();
+    cluster.view = whole.with_up(cluster.nodes[2].0, false);
+    consumer.catch_up(cluster);
+    assert_eq!(ended_in(&consumer), 0);
+    cluster.view = whole;
+    let expected = fill_from_all(cluster, 1, "new");
+    consumer.catch_up(cluster);
+    assert_eq!((consumer.mirror, consumer.resets), (expected, 0));
 }

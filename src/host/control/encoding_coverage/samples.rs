@@ -649,10 +649,13 @@ fn the_samples_of_version_9_keep_their_encodings() {
 
 #[test]
 fn the_samples_of_version_10_keep_their_encodings() {
-    let summary = feed::Summary { digests: [(Incarnation(21), 5)].into(), fingerprints: vec![(Partition(3), 9)] };
+    let (digests, fingerprints) = ([(Incarnation(21), 5)].into(), vec![(Partition(3), 9)]);
+    let summary = feed::Summary { digests, fingerprints, running: [Incarnation(22)].into(), hints: 6 };
+    let folded = Box::new(feed::Folded { incarnations: [Incarnation(21)].into(), digest: 5 });
     let bodies = [
         FeedBody::Survey { first: Partition(2), end: 4 },
         FeedBody::Surveyed { asked: Partition(2), summary: Some(summary), other_lanes: vec![Partition(3)] },
+        FeedBody::AskFolded(feed::Question { namespace: Namespace(2), position: None, limit: 4 }, folded),
     ];
     let actual = pin("LevelBody", bodies.map(|body| LevelBody::Feed { ticket: 7, body })) + &together();
     let golden = super::read(Path::new("tests/compat/version-10/messages.txt"));
