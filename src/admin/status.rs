@@ -10,6 +10,7 @@ use crate::data::collect::CollectTree;
 use crate::data::id::NodeId;
 use crate::net::entropy;
 use crate::net::task;
+use crate::node::rollout;
 use crate::ring::layout::Member;
 use crate::wire::counters::FOUNDING;
 use crate::wire::status::{LAYOUT_HASH, NodeStatus, WALL_CLOCK};
@@ -67,6 +68,12 @@ impl ClusterStatus {
     pub(crate) fn is_connected(&self) -> bool {
         let statuses = || self.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
         statuses().flat_map(|status| &status.peers).all(|peer| peer.up || statuses().all(|it| it.node != peer.node))
+    }
+
+    /// Returns the names of the members that replied, but have not caught up since their start.
+    pub(crate) fn catching_up(&self) -> Vec<&str> {
+        let late = self.nodes.iter().filter(|(_, status)| status.as_ref().is_ok_and(rollout::is_catching_up));
+        late.map(|(member, _)| member.name.as_str()).collect()
     }
 
     /// Returns the name of each member whose layout differs from the most common one, paired with the name of a member

@@ -110,6 +110,7 @@ pub async fn run(
     let (mut revision, mut sample_at_us, mut tick_at_us) = (None, 0, 0);
     let is_empty = handle.control().is_founding() && !handle.knows_record();
     let mut yielding = Yielding::new(handle.me()).with_empty_store(is_empty);
+    let mut is_catching_up = true;
     loop {
         let snapshot = snapshots.borrow_and_update().clone();
         if revision.replace(snapshot.record.revision()) != Some(snapshot.record.revision()) && !snapshot.is_retired {
@@ -118,13 +119,18 @@ pub async fn run(
         timekeeper.update();
         if clock::mono_us() >= tick_at_us {
             tick_at_us = clock::mono_us() + TICK_US;
-            yielding.update(condition(&membership, &handle, &peers));
+            let condition = condition(&membership, &handle, &peers);
+            is_catching_up = condition.is_catching_up;
+            yielding.update(condition);
             let missing = handle.missing_for_quorum();
             peers.search(&missing);
             missing.into_iter().filter(|node| peers.connected(*node)).for_each(|node| membership.announce(node));
         }
         // A member that returns must yield from the moment at which it is up.
         publish_yielding(&mut yielding, &handle, &peers).await;
+        if !is_catching_up {
+            handle.note_catch_up_announced();
+        }
         publish(&mut membership, &handle);
         shared.attention.heartbeat(clock::boot_us());
         while let Some((to, datagram)) = membership.poll_transmit() {

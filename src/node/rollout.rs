@@ -6,7 +6,7 @@
 use crate::data::id::NodeId;
 use crate::ring::layout::Layout;
 use crate::ring::record::Record;
-use crate::wire::counters::{FOUNDING, PARTITIONS_CAUGHT_UP, PARTITIONS_CURRENT};
+use crate::wire::counters::{CATCHING_UP, CAUGHT_UP, FOUNDING, PARTITIONS_CAUGHT_UP, PARTITIONS_CURRENT};
 use crate::wire::status::{IS_MEMBER, LANES_SILENT, NodeStatus};
 
 /// For this long after a node's start, a member that seems down may merely not have been reached yet.
@@ -56,12 +56,35 @@ pub(crate) fn obstacle(status: &NodeStatus, members: Members, has_cluster_state:
     }
 }
 
+/// Returns true if the node with this status has yet to catch up with the members that are up, and may yield for that
+/// reason. A node that yields because it is slow has caught up.
+pub(crate) fn is_catching_up(status: &NodeStatus) -> bool {
+    match status.counters.get(CATCHING_UP) {
+        Some(gauge) => *gauge > 0,
+        // An earlier release reports at most whether it has caught up with all members.
+        None => status.counters.get(CAUGHT_UP) == Some(&0) && obstacle(status, Members::Up, true).is_some(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::ring::record::Command;
     use crate::ring::record::tests::{finalized, layout};
+    use crate::wire::counters::YIELDING;
     use crate::wire::status::PeerStatus;
+
+    #[test]
+    fn neither_slowness_nor_a_member_that_is_down_counts_as_catching_up() {
+        let with = |counters: &[(&str, u64)]| {
+            let counters = counters.iter().map(|(name, value)| ((*name).to_owned(), *value)).collect();
+            is_catching_up(&NodeStatus { counters, ..NodeStatus::sample("a") })
+        };
+        assert!(with(&[(CATCHING_UP, 1), (CAUGHT_UP, 1), (YIELDING, 1)]), "the peers do not know yet");
+        assert!(!with(&[(CATCHING_UP, 0), (CAUGHT_UP, 1), (YIELDING, 1)]), "the node is slow");
+        assert!(!with(&[(CATCHING_UP, 0), (CAUGHT_UP, 0)]), "a member is down");
+        assert!(with(&[(CAUGHT_UP, 0)]) && !with(&[(CAUGHT_UP, 1)]) && !with(&[]), "earlier releases");
+    }
 
     #[test]
     fn only_a_member_with_all_its_state_has_caught_up() {

@@ -19,6 +19,7 @@ pub(crate) const SERIAL_STOPPED: &str = "serial_partitions_stopped";
 pub(crate) const SERIAL_VOTES_WAITING: &str = "serial_votes_waiting";
 pub(crate) const DEFAULT_USER_OPEN: &str = "default_user_open";
 pub(crate) const SUSPECT_SECRETS: &str = "suspect_secrets";
+pub(crate) const CATCHING_UP: &str = "catching_up";
 pub(crate) const CAUGHT_UP: &str = "caught_up";
 pub(crate) const PARTITIONS_CURRENT: &str = "partitions_current";
 pub(crate) const PARTITIONS_CAUGHT_UP: &str = "partitions_caught_up";
@@ -115,6 +116,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("blocking_lost_total", "pops whose elements neither reached a client nor could be put back"),
     ("blocking_polls_total", "reads with which the node checked keys that clients wait for"),
     ("blocking_restored_total", "pops that were put back because their reply had not reached the client"),
+    (CATCHING_UP, "1 from this node's start until it has told its peers that it has caught up with those that are up"),
     (CAUGHT_UP, "1 once this node has caught up with all other owners since it started"),
     (CERTIFICATE_LEFT, "time until the first certificate of the node's chain expires"),
     (CERTIFICATE_LIFETIME, "total validity of the certificate of the node's chain that expires first"),

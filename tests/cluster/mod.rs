@@ -9,6 +9,7 @@
 //!  orchestration   rollouts gated on probes, one configuration for all nodes, and `layout members`
 //!  backup     backups and restores under checked load, and their failures
 //!  bad_input  invalid requests, settings, certificates and data directories; a full disk
+//!  broken     restarts, scrubs and reloads beside a dead or damaged node
 //!  commands   the subcommands of the command line
 //!  access     users and their rights over RESP and QUIC, their replication, the audit log
 //!  levels     serial, bounded-staleness and session requests; see also `policies` and `linearizable`
@@ -22,6 +23,7 @@ mod access;
 mod addresses;
 mod backup;
 mod bad_input;
+mod broken;
 mod cold_reads;
 mod command_line;
 mod commands;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 
-use crate::common::{Cluster, Resp, run_test, until};
+use crate::common::{Cluster, Resp, run_test};
 use model::{Call, Request, Round, has_serial_order};
 
 const CLIENTS: u16 = 4;
@@ -81,8 +81,6 @@ async fn replies_have_one_serial_order(nodes: u16) {
     let settle = async |cluster: &Cluster| {
         cluster.until_all_see_each_other().await;
         cluster.operate("status --wait in-sync --timeout 90s").await.expect(0);
-        // If all owners yield, one that stops has no successor.
-        until("no node yields", Duration::from_secs(60), async || cluster.total("yielding").await == 0).await;
     };
     settle(&cluster).await;
     let (race, all) = (Race::default(), Vec::from_iter((1..=nodes).map(|number| cluster.node(number).resp.clone())));

@@ -291,7 +291,7 @@ pub enum StatusWait {
 pub(super) enum AwaitedState {
     /// Every node replies and is healthy
     Up,
-    /// Every node is up, and all owners have every write from before the command
+    /// Every node is up and has caught up, and all owners have every write from before the command
     InSync,
     /// Like in-sync, but the exit code is 0 even if the cluster has fewer members than replicas
     Level,

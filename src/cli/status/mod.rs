@@ -106,7 +106,9 @@ async fn wait(
                 let passed = tokio::time::timeout(left.max(POLL_TIMEOUT), barrier.is_passed(&asker, &cluster)).await;
                 // A node of an earlier release refuses the barrier's questions unless the user may read every key. The
                 // wait then ends only when no node has a backlog.
-                passed.is_ok_and(|is_passed| is_passed) || barrier.is_refused && cluster.is_in_sync()
+                let has_writes = passed.is_ok_and(|is_passed| is_passed) || barrier.is_refused && cluster.is_in_sync();
+                // A node yields until it has caught up. If all owners yield, the next one to stop has no successor.
+                has_writes && cluster.catching_up().is_empty()
             }
         };
         if is_reached {
@@ -123,8 +125,10 @@ async fn wait(
                 AwaitedState::Up => "up",
                 AwaitedState::InSync | AwaitedState::Level => "in sync",
             };
+            let late = cluster.catching_up().join(", ");
+            let note = if late.is_empty() { late } else { format!("\nstill catching up since the start: {late}") };
             return Err(CliError::failed(format!(
-                "the cluster is not {wanted} after {}:\n{}",
+                "the cluster is not {wanted} after {}:\n{}{note}",
                 render::duration(timeout),
                 cluster.text().trim_end()
             )));

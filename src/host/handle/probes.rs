@@ -18,13 +18,20 @@ pub(super) struct Probes {
     catching_up: Mutex<Option<String>>,
     /// The same for the members that are up.
     catching_up_with_live: Mutex<Option<String>>,
+    /// True once the node has told its peers that it has caught up with the members that are up.
+    has_announced_catch_up: AtomicBool,
     is_draining: AtomicBool,
 }
 
 impl Default for Probes {
     fn default() -> Self {
         let starting = || Mutex::new(Some("is starting".to_owned()));
-        Self { catching_up: starting(), catching_up_with_live: starting(), is_draining: AtomicBool::new(false) }
+        Self {
+            catching_up: starting(),
+            catching_up_with_live: starting(),
+            has_announced_catch_up: AtomicBool::new(false),
+            is_draining: AtomicBool::new(false),
+        }
     }
 }
 
@@ -45,6 +52,15 @@ impl Handle {
 
     pub(crate) fn catching_up_with(&self, members: Members) -> Option<String> {
         lock(self.inner.probes.obstacle(members)).clone()
+    }
+
+    /// Records that the node has told its peers that it no longer yields in order to catch up.
+    pub(in crate::host) fn note_catch_up_announced(&self) {
+        self.inner.probes.has_announced_catch_up.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_announced_catch_up(&self) -> bool {
+        self.inner.probes.has_announced_catch_up.load(Ordering::Relaxed)
     }
 
     /// Makes the readiness probes fail, and the node yield. The node goes on serving requests.

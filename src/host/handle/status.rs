@@ -18,8 +18,8 @@ use crate::node::control::with_founding_advice;
 use crate::node::shard::ShardStatus;
 use crate::ring::record::{LATEST_VERSION, Phase};
 use crate::wire::counters::{
-    CAUGHT_UP, COPIES_MISSING, COUNTERS, DEFAULT_USER_OPEN, DUPLICATE_NODE, FOUNDING, PACKET_LOSS, SUCCESSORS_WAITING,
-    SUSPECT_SECRETS, UNSUPPORTED_COMMANDS, YIELDING,
+    CATCHING_UP, CAUGHT_UP, COPIES_MISSING, COUNTERS, DEFAULT_USER_OPEN, DUPLICATE_NODE, FOUNDING, PACKET_LOSS,
+    SUCCESSORS_WAITING, SUSPECT_SECRETS, UNSUPPORTED_COMMANDS, YIELDING,
 };
 use crate::wire::status::{
     AbsenceStatus, CERTIFICATE_DAYS, CIRCLES, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED,
@@ -127,6 +127,7 @@ impl Handle {
         counters.insert(CERTIFICATE_DAYS.into(), shared.peers.certificate_days());
         counters.extend(shared.peers.certificate_validity().counters());
         counters.insert(CAUGHT_UP.into(), self.catching_up().is_none().into());
+        counters.insert(CATCHING_UP.into(), (!self.has_announced_catch_up()).into());
         counters.insert(YIELDING.into(), self.view().yields(self.me()).into());
         counters.insert(SUSPECT_SECRETS.into(), self.access().suspect_secrets());
         counters.insert(DEFAULT_USER_OPEN.into(), self.is_default_user_open().into());
