@@ -76,6 +76,13 @@ impl ClusterStatus {
         late.map(|(member, _)| member.name.as_str()).collect()
     }
 
+    /// Returns true if every member but those named in `except` is healthy, and has caught up since its start.
+    pub(crate) fn has_caught_up_without(&self, except: &[String]) -> bool {
+        let nodes = self.nodes.iter().filter(|(member, _)| !except.contains(&member.name)).cloned().collect();
+        let others = Self { layout: self.layout, nodes, clocks: BTreeMap::new() };
+        others.is_healthy() && others.catching_up().is_empty()
+    }
+
     /// Returns the name of each member whose layout differs from the most common one, paired with the name of a member
     /// that has the common layout.
     pub(crate) fn layout_mismatches(&self) -> Vec<(&str, &str)> {

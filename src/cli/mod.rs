@@ -98,7 +98,10 @@ pub fn main() -> ExitCode {
         Some((name, _)) if ListVerb::has_subcommand(name) => {
             wait(lists::run(parsed(&matches), database(), TermsArgs::of(&matches)))
         }
-        Some(("status", args)) => wait(status::run_as_given(parsed(args), args.get_one("wait").copied())),
+        Some(("status", args)) => {
+            let except: Vec<String> = args.get_many::<String>("except").into_iter().flatten().cloned().collect();
+            wait(status::run_as_given(parsed(args), args.get_one("wait").copied(), &except))
+        }
         Some(("keys", args)) => wait(key_list::run(parsed(args), database())),
         Some(("changes", args)) => wait(changes::run(parsed(args), database())),
         Some(("user", args)) => wait(users::run(parsed(args))),

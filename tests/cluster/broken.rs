@@ -20,3 +20,19 @@ fn a_restarted_node_has_caught_up_when_the_cluster_is_in_sync() {
         }
     });
 }
+
+#[test]
+fn a_rolling_restart_can_wait_beside_a_dead_member() {
+    run_test(LONGEST, async {
+        let mut cluster = start_with(3, "").await;
+        cluster.kill(3).await;
+        cluster.stop(2).await;
+        let refused = cluster.operate("status --wait caught-up --except n3 --timeout 5s").await;
+        refused.fails(1, &["is not caught up"]);
+        cluster.restart(2).await;
+        cluster.operate("status --wait caught-up --except n3 --timeout 60s").await.expect(0);
+        assert_eq!(cluster.page(2, "/caught-up?members=up").await.0, 200);
+        cluster.operate("status --wait in-sync --except n3").await.fails(2, &["--except needs --wait caught-up"]);
+        cluster.operate("status --wait caught-up --except n2,n3").await.fails(2, &["a majority must be up"]);
+    });
+}

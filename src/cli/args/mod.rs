@@ -233,6 +233,7 @@ impl ConsistencyArgs {
 Examples:
   tidewater status
   tidewater status --wait in-sync --timeout 60s   wait until all owners have every earlier write
+  tidewater status --wait caught-up --except n3   wait for a restarted node while n3 is down
   tidewater status --output json | jq '.nodes[].hints'
 
 UP          up; down (no reply); or failed (the node's store failed and no longer serves requests)
@@ -249,7 +250,7 @@ for longer than the `horizon` setting and is excluded until it rejoins with an e
 
 Exit code 1: a node is down, has a failed store or has a different layout from the others; or the
 cluster has fewer members than replicas, or does not report their number. This also applies after --wait,
-but --wait level accepts fewer members than replicas.")]
+but --wait level accepts fewer members than replicas, and --wait caught-up exits with 0 once it is reached.")]
 pub struct StatusArgs {
     #[command(flatten)]
     pub connect: ConnectArgs,
@@ -295,6 +296,8 @@ pub(super) enum AwaitedState {
     InSync,
     /// Like in-sync, but the exit code is 0 even if the cluster has fewer members than replicas
     Level,
+    /// Every node but those of --except is healthy, and has caught up with the members that are up
+    CaughtUp,
 }
 
 impl From<StatusWait> for AwaitedState {
@@ -409,7 +412,15 @@ pub(super) fn command() -> Command {
     overview::with_groups(command)
         .mut_subcommand("import", |import| super::import_redis::add_flag(import.arg(format)))
         .mut_subcommand("status", |status| {
-            status.mut_arg("wait", |wait| wait.value_parser(clap::value_parser!(AwaitedState)))
+            let except = Arg::new("except")
+                .long("except")
+                .value_name("NAME[,…]")
+                .value_delimiter(',')
+                .action(clap::ArgAction::Append)
+                .requires("wait")
+                .help("Members that may be down during --wait caught-up; they must be a minority")
+                .help_heading(None::<&str>);
+            status.mut_arg("wait", |wait| wait.value_parser(clap::value_parser!(AwaitedState))).arg(except)
         })
         .mut_subcommand("sim", |command| command.args([sim::swarm_flag(), sim::redis_flag(), sim::nodes_option()]))
         .mut_subcommand("dev", |dev| {

@@ -2,7 +2,7 @@
 //!
 //! The exit code is 1 if a node does not reply, has a failed store, or has a different layout from the majority, or if
 //! the cluster has fewer members than replicas or does not report their number. Scripts need not parse the table.
-//! Only `--wait level` accepts fewer members than replicas.
+//! `--wait level` accepts fewer members than replicas, and `--wait caught-up` also accepts the members of `--except`.
 
 mod json;
 mod partition;
@@ -28,6 +28,7 @@ use crate::admin::sync_barrier::SyncBarrier;
 use crate::client::{Client, ClientError};
 use crate::data::consistency::Consistency;
 use crate::net::entropy;
+use crate::ring::layout::Member;
 
 /// The polling interval of `--wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -39,11 +40,18 @@ const QUIET_WAIT: Duration = Duration::from_secs(2);
 
 /// Prints the cluster's status. With `--wait`, first polls until the cluster reaches the requested state.
 pub async fn run(args: StatusArgs) -> Result<ExitCode, CliError> {
-    run_as_given(connect::discovered(&args.connect), args.wait.map(AwaitedState::from)).await
+    run_as_given(connect::discovered(&args.connect), args.wait.map(AwaitedState::from), &[]).await
 }
 
-/// Like [`run`], with the seeds as given.
-pub(super) async fn run_as_given(args: ConnectArgs, awaited: Option<AwaitedState>) -> Result<ExitCode, CliError> {
+/// Like [`run`], with the seeds as given. `except` names the members that `--wait caught-up` does not wait for.
+pub(super) async fn run_as_given(
+    args: ConnectArgs,
+    awaited: Option<AwaitedState>,
+    except: &[String],
+) -> Result<ExitCode, CliError> {
+    if !except.is_empty() && awaited != Some(AwaitedState::CaughtUp) {
+        return Err(CliError::usage("--except needs --wait caught-up, because the other states need every member"));
+    }
     let (client, cluster, versions) = match awaited {
         None => {
             let client = connect::to_seeds(&args, Consistency::default()).await?;
@@ -54,7 +62,8 @@ pub(super) async fn run_as_given(args: ConnectArgs, awaited: Option<AwaitedState
         Some(state) => {
             let until = entropy::instant() + args.timeout;
             let client = connect_until(until, &args).await?;
-            let cluster = wait(&client, state, until, args.timeout).await?;
+            check_exceptions(&client.layout().0.members, except).map_err(CliError::usage)?;
+            let cluster = wait(&client, state, except, until, args.timeout).await?;
             let mut versions = Versions::ask(&client, &args, POLL_TIMEOUT).await?;
             while versions.copies_missing().is_none() && entropy::instant() < until {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -68,8 +77,23 @@ pub(super) async fn run_as_given(args: ConnectArgs, awaited: Option<AwaitedState
     Ok(exit_code(match awaited {
         // A script waits for the remaining owners after an eviction, before it adds the nodes that restore the copies.
         Some(AwaitedState::Level) => cluster.is_healthy() && versions.copies_missing().is_some(),
+        Some(AwaitedState::CaughtUp) => true,
         _ => versions.is_well(&cluster),
     }))
+}
+
+/// Fails unless `except` names a minority of the members.
+///
+/// The operator must name them, because a node that is still starting looks like one that is down.
+fn check_exceptions(members: &[Member], except: &[String]) -> Result<(), String> {
+    if let Some(name) = except.iter().find(|name| members.iter().all(|member| member.name != **name)) {
+        return Err(format!("--except names {name}, which is not a member"));
+    }
+    let count = members.iter().filter(|member| except.contains(&member.name)).count();
+    match 2 * count < members.len() {
+        true => Ok(()),
+        false => Err(format!("--except names {count} of the {} members, but a majority must be up", members.len())),
+    }
 }
 
 /// Connects, retrying until the deadline `until` while no node replies, since the cluster may still be starting.
@@ -92,6 +116,7 @@ async fn connect_until(until: Instant, args: &ConnectArgs) -> Result<Client, Cli
 async fn wait(
     client: &Client,
     state: AwaitedState,
+    except: &[String],
     until: Instant,
     timeout: Duration,
 ) -> Result<ClusterStatus, CliError> {
@@ -102,6 +127,7 @@ async fn wait(
         let cluster = ClusterStatus::poll(client, POLL_TIMEOUT.min(left.max(POLL_INTERVAL))).await;
         let is_reached = match state {
             AwaitedState::Up => cluster.is_healthy(),
+            AwaitedState::CaughtUp => cluster.has_caught_up_without(except),
             AwaitedState::InSync | AwaitedState::Level => {
                 let passed = tokio::time::timeout(left.max(POLL_TIMEOUT), barrier.is_passed(&asker, &cluster)).await;
                 // A node of an earlier release refuses the barrier's questions unless the user may read every key. The
@@ -115,7 +141,7 @@ async fn wait(
             return Ok(cluster);
         }
         let silent = cluster.nodes.iter().filter(|(_, status)| status.is_err()).map(|(member, _)| member.name.clone());
-        let silent: Vec<String> = silent.collect();
+        let silent: Vec<String> = silent.filter(|name| !except.contains(name)).collect();
         if began.elapsed() >= QUIET_WAIT && silent.iter().any(|name| !named.contains(name)) {
             eprintln!("waiting: {}", awaited_members(&silent));
             named.extend(silent);
@@ -123,6 +149,7 @@ async fn wait(
         if left < POLL_INTERVAL {
             let wanted = match state {
                 AwaitedState::Up => "up",
+                AwaitedState::CaughtUp => "caught up",
                 AwaitedState::InSync | AwaitedState::Level => "in sync",
             };
             let late = cluster.catching_up().join(", ");

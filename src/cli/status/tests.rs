@@ -265,3 +265,21 @@ fn a_failed_survey_is_no_success() {
     let json = unknown.added_to(cluster.json(), &cluster);
     assert!(json["well"] == false && json["copies_missing"].is_null(), "{json}");
 }
+
+#[test]
+fn only_a_named_minority_may_be_down_or_catching_up() {
+    let mut late = status("n2");
+    late.counters.insert(crate::wire::counters::CATCHING_UP.into(), 1);
+    let with = |second| cluster(vec![("n1", Ok(status("n1"))), ("n2", second), ("n3", Err("timed out".into()))]);
+    let except = ["n3".to_owned()];
+    assert!(with(Ok(status("n2"))).has_caught_up_without(&except));
+    assert!(!with(Ok(status("n2"))).has_caught_up_without(&[]));
+    let failed = NodeStatus { fenced: Some("I/O error".into()), ..status("n2") };
+    for second in [Ok(late), Ok(failed), Err("starting".to_owned())] {
+        assert!(!with(second).has_caught_up_without(&except));
+    }
+    let members = ["n1", "n2", "n3"].map(member);
+    assert_eq!(super::check_exceptions(&members, &except), Ok(()));
+    assert!(super::check_exceptions(&members[1..], &except).unwrap_err().contains("1 of the 2 members"));
+    assert!(super::check_exceptions(&members[..2], &except).unwrap_err().contains("n3, which is not a member"));
+}
