@@ -6,6 +6,7 @@ mod http;
 pub mod kinds;
 pub mod reader;
 mod secrets;
+mod shared;
 mod syntax;
 mod telemetry;
 
@@ -28,6 +29,7 @@ use kinds::{
     size, switch, text_kind, time_ms, whole,
 };
 use reader::{ConfigError, Meaning, Place, Problem, Reader, Section, place_in};
+pub(crate) use shared::shared_settings;
 pub use syntax::{duration, host_port};
 pub(crate) use telemetry::LogFormat;
 

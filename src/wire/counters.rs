@@ -63,8 +63,13 @@ pub(crate) const DATA_ENCRYPTION: Labelled = Labelled {
     label: "method",
     meaning: "1 for the encryption of the data directory that the node detected: dm-crypt, fscrypt or none",
 };
-pub(crate) const LABELLED: [Labelled; 5] =
-    [DUPLICATE_NODE, DATA_ENCRYPTION, PACKET_LOSS, UNSUPPORTED_COMMANDS, REQUESTS_BY_LEVEL];
+pub(crate) const SETTING_HASH: Labelled = Labelled {
+    name: "setting_hash",
+    label: "setting",
+    meaning: "hash of the value of a setting that must be equal on all nodes",
+};
+pub(crate) const LABELLED: [Labelled; 6] =
+    [SETTING_HASH, DUPLICATE_NODE, DATA_ENCRYPTION, PACKET_LOSS, UNSUPPORTED_COMMANDS, REQUESTS_BY_LEVEL];
 
 /// The label in [`UNSUPPORTED_COMMANDS`] for all names that the program does not know. Such a name may be a password.
 pub(crate) const UNKNOWN_COMMAND: &str = "unknown";

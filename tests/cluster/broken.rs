@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::cluster::observability::start_with;
-use crate::common::run_test;
+use crate::common::{run_test, told};
 
 const LONGEST: Duration = Duration::from_secs(240);
 
@@ -34,5 +34,20 @@ fn a_rolling_restart_can_wait_beside_a_dead_member() {
         assert_eq!(cluster.page(2, "/caught-up?members=up").await.0, 200);
         cluster.operate("status --wait in-sync --except n3").await.fails(2, &["--except needs --wait caught-up"]);
         cluster.operate("status --wait caught-up --except n2,n3").await.fails(2, &["a majority must be up"]);
+    });
+}
+
+#[test]
+fn doctor_names_a_setting_that_differs_and_a_node_that_it_cannot_compare() {
+    run_test(LONGEST, async {
+        let mut cluster = start_with(3, "[limits]\nkey_size_max = \"32KiB\"").await;
+        told(&cluster.operate("doctor --read-only").await.out, &["ok    settings"]);
+        cluster.stop(2).await;
+        cluster.edit_settings(2, "32KiB", "16KiB");
+        told(&cluster.operate("doctor --read-only").await.out, &["the settings of n2 were not compared"]);
+        cluster.restart(2).await;
+        cluster.until_all_see_each_other().await;
+        let report = cluster.operate("doctor --read-only").await.expect(1).out;
+        told(&report, &["`limits.key_size_max` must be equal on all nodes, but differs: n1, n3 | n2"]);
     });
 }

@@ -16,7 +16,8 @@ use crate::ring::capability::Capability;
 use crate::ring::record::FIRST_VERSION;
 use crate::wire::admin::ControlStatus;
 use crate::wire::counters::{
-    DEFAULT_USER_OPEN, DUPLICATE_NODE, PACKET_LOSS, SUSPECT_SECRETS, UNKNOWN_COMMAND, UNSUPPORTED_COMMANDS,
+    DEFAULT_USER_OPEN, DUPLICATE_NODE, PACKET_LOSS, SETTING_HASH, SUSPECT_SECRETS, UNKNOWN_COMMAND,
+    UNSUPPORTED_COMMANDS,
 };
 use crate::wire::resources::{Encryption, Resources};
 use crate::wire::status::{
@@ -51,6 +52,7 @@ pub(super) fn all(probed: &Probed, own_certificate: Validity) -> Vec<Check> {
         resources(cluster),
         udp_buffers(cluster),
         versions(probed),
+        settings(cluster),
         replication(probed),
         requests(probed),
         serial(probed),
@@ -330,6 +332,35 @@ fn versions(probed: &Probed) -> Check {
             .push(Finding::failure(problem, "Give all nodes the same [layout] and restart those that you changed."));
     }
     Check { name: "versions", passed: described.join("; "), findings }
+}
+
+/// Compares the settings that must be equal on all nodes, and names the members whose settings are unknown.
+fn settings(cluster: &ClusterStatus) -> Check {
+    let mut values: BTreeMap<&str, BTreeMap<u64, Vec<&str>>> = BTreeMap::new();
+    let mut unknown = Vec::new();
+    for (member, status) in &cluster.nodes {
+        let hashes: Vec<(&str, u64)> =
+            status.iter().flat_map(|status| SETTING_HASH.samples(&status.counters)).collect();
+        if hashes.is_empty() {
+            let why = if status.is_ok() { "does not report them" } else { "does not answer" };
+            let problem = format!("the settings of {} were not compared, because it {why}", member.name);
+            unknown.push(Finding::skipped(problem, "Run `tidewater doctor` again once the node is up and upgraded."));
+        }
+        for (setting, hash) in hashes {
+            values.entry(setting).or_default().entry(hash).or_default().push(&member.name);
+        }
+    }
+    let mut findings = Vec::new();
+    for (setting, groups) in values.iter().filter(|(_, groups)| groups.len() > 1) {
+        let mut sides: Vec<String> = groups.values().map(|names| names.join(", ")).collect();
+        sides.sort_unstable();
+        let problem = format!("`{setting}` must be equal on all nodes, but differs: {}", sides.join(" | "));
+        let advice = "`tidewater node --check` prints a node's values. Correct them, and restart one node at a time.";
+        findings.push(Finding::failure(problem, advice));
+    }
+    findings.extend(unknown);
+    let passed = format!("all nodes agree on {}", counted(values.len() as u64, "shared setting"));
+    Check { name: "settings", passed, findings }
 }
 
 fn replication(probed: &Probed) -> Check {

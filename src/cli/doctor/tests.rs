@@ -8,8 +8,8 @@ use crate::ring::layout::Layout;
 use crate::ring::record::Command;
 use crate::ring::record::tests::{finalized, layout};
 use crate::wire::counters::{
-    DATA_ENCRYPTION, DEFAULT_USER_OPEN, PACKET_LOSS, SERIAL_STOPPED, SERIAL_VOTES_WAITING, SUSPECT_SECRETS,
-    UNSUPPORTED_COMMANDS,
+    DATA_ENCRYPTION, DEFAULT_USER_OPEN, PACKET_LOSS, SERIAL_STOPPED, SERIAL_VOTES_WAITING, SETTING_HASH,
+    SUSPECT_SECRETS, UNSUPPORTED_COMMANDS,
 };
 use crate::wire::status::{
     CERTIFICATE_DAYS, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED, NodeStatus, PeerStatus,
@@ -35,6 +35,7 @@ fn probed(change: impl Fn(&mut NodeStatus)) -> Probed {
             ("udp_send_buffer_bytes", 4 << 20),
         ];
         status.counters = counters.map(|(name, value)| (name.to_owned(), value)).into();
+        status.counters.insert(SETTING_HASH.key("cluster"), 1);
         let others = members.iter().filter(|member| member.name != name).map(|member| PeerStatus {
             node: member.id,
             name: member.name.clone(),
@@ -92,6 +93,7 @@ fn each_problem_gets_one_finding_with_its_remedy() {
         (with_counter("udp_send_buffer_bytes", 212_992), "warn  udp-buffers   a got 208", "wmem_max=4194304"),
         (with_counter(CLUSTER_VERSION_MAX, 5), "warn  versions      the nodes run different", "rolling upgrade"),
         (unfinalized, "warn  versions      the cluster has version 5", "upgrade finalize"),
+        (with_counter(&SETTING_HASH.key("cluster"), 2), "fail  settings      `cluster` must be equal", "--check"),
         (probed(|a| a.scrub.findings = 2), "warn  replication   a's last scrub found 2", "tidewater scrub"),
         (with_counter(&PACKET_LOSS.key("b"), 304), "warn  links         a lost 30 % of its latest packets to b", "UDP"),
         (with_counter(SERIAL_STOPPED, 3), "fail  serial        a cannot run serial commands in 3 of", "evict"),
@@ -103,7 +105,9 @@ fn each_problem_gets_one_finding_with_its_remedy() {
     ] {
         let checks = checks::all(&probed, Validity::of_days(400));
         let text = text(&checks);
-        assert_eq!(checks.iter().map(|check| check.findings.len()).sum::<usize>(), 1, "{text}");
+        // The settings of a node that does not answer are skipped.
+        let skipped = probed.cluster.nodes.iter().filter(|(_, status)| status.is_err()).count();
+        assert_eq!(checks.iter().map(|check| check.findings.len()).sum::<usize>(), 1 + skipped, "{text}");
         let mut lines = text.lines().skip_while(|printed| !printed.starts_with(line));
         assert!(lines.nth(1).is_some_and(|advice| advice.contains(remedy)), "wanted {line} and {remedy} in\n{text}");
     }
@@ -193,5 +197,16 @@ fn encryption_is_reported_without_a_finding() {
     {
         let text = text(&checks::all(&with_counter(&DATA_ENCRYPTION.key(method), 1), Validity::of_days(400)));
         assert!(text.contains(&format!("ok    encryption    {line}")), "{text}");
+    }
+}
+
+#[test]
+fn settings_that_cannot_be_compared_are_named() {
+    let mut probed = probed(|a| a.counters.retain(|name, _| SETTING_HASH.label_of(name).is_none()));
+    probed.cluster.nodes[1].1 = Err("timed out".into());
+    let text = text(&checks::all(&probed, Validity::of_days(400)));
+    for (name, why) in [("a", "does not report them"), ("b", "does not answer")] {
+        let line = format!("skip  settings      the settings of {name} were not compared, because it {why}");
+        assert!(text.contains(&line), "{text}");
     }
 }

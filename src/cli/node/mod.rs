@@ -186,6 +186,7 @@ async fn start(
     };
     let cluster_socket = cluster_address.map(bind).transpose().map_err(no_cluster)?;
     let host = Host::start_with(&config, &extra.host, Arc::new(service), stop).await.map_err(|error| failed(&error))?;
+    host.handle().report_settings(config::shared_settings(&config, &extra));
     // Listen only now. A command queued during start-up could run long after its client had retried on another node.
     let listening = resp_socket.listen(BACKLOG).map_err(no_resp).and_then(|listener| {
         Ok((listener, cluster_socket.map(|socket| socket.listen(BACKLOG)).transpose().map_err(no_cluster)?))

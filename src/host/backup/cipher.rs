@@ -100,7 +100,7 @@ impl Cipher {
     }
 
     /// Returns a public value that is equal on two nodes exactly if they encrypt and name their objects alike.
-    pub(super) fn key_id(&self) -> String {
+    pub(crate) fn key_id(&self) -> String {
         self.object_name(b"key ID")
     }
 

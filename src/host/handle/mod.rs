@@ -17,7 +17,7 @@ mod status;
 
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, RwLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
 
 use tokio::sync::oneshot;
 
@@ -131,6 +131,8 @@ struct Inner {
     health: HealthBoard,
     proxy: proxy::Proxy,
     probes: probes::Probes,
+    /// The settings that must be equal on all nodes, each with a hash of its value.
+    shared_settings: OnceLock<Vec<(&'static str, u64)>>,
 }
 
 impl Handle {
@@ -178,6 +180,7 @@ impl Handle {
             health: HealthBoard::default(),
             proxy: proxy::Proxy::new(),
             probes: probes::Probes::default(),
+            shared_settings: OnceLock::new(),
         };
         Self { inner: Arc::new(inner) }
     }

@@ -19,7 +19,7 @@ use crate::node::shard::ShardStatus;
 use crate::ring::record::{LATEST_VERSION, Phase};
 use crate::wire::counters::{
     CATCHING_UP, CAUGHT_UP, COPIES_MISSING, COUNTERS, DEFAULT_USER_OPEN, DUPLICATE_NODE, FOUNDING, PACKET_LOSS,
-    SUCCESSORS_WAITING, SUSPECT_SECRETS, UNSUPPORTED_COMMANDS, YIELDING,
+    SETTING_HASH, SUCCESSORS_WAITING, SUSPECT_SECRETS, UNSUPPORTED_COMMANDS, YIELDING,
 };
 use crate::wire::status::{
     AbsenceStatus, CERTIFICATE_DAYS, CIRCLES, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED,
@@ -105,6 +105,11 @@ impl Handle {
         is_open && users.len() > 1
     }
 
+    /// Adds the hashes of the settings that must be equal on all nodes to every later status. Only the first call counts.
+    pub(crate) fn report_settings(&self, hashes: Vec<(&'static str, u64)>) {
+        let _ = self.inner.shared_settings.set(hashes);
+    }
+
     /// Returns this node's status, after querying every lane.
     pub async fn status(&self) -> NodeStatus {
         let LaneTotals { sum, mut counters } = self.query_lanes().await;
@@ -133,6 +138,8 @@ impl Handle {
         counters.insert(DEFAULT_USER_OPEN.into(), self.is_default_user_open().into());
         counters.extend(shared.peers.losses().into_iter().map(|(peer, permille)| (PACKET_LOSS.key(&peer), permille)));
         counters.extend(shared.peers.duplicate().map(|address| (DUPLICATE_NODE.key(&address.to_string()), 1)));
+        let settings = self.inner.shared_settings.get().into_iter().flatten();
+        counters.extend(settings.map(|(name, hash)| (SETTING_HASH.key(name), *hash)));
         let unsupported = self.telemetry().unsupported_commands().counts();
         counters.extend(unsupported.into_iter().map(|(name, count)| (UNSUPPORTED_COMMANDS.key(&name), count)));
         let (net, (clients, strangers)) = (shared.peers.net_counts(), shared.peers.refused());
