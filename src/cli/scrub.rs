@@ -1,8 +1,10 @@
 //! `tidewater scrub`: asks every node to compare its rows with the other owners' rows, waits, and prints the results.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use serde_json::json;
 
 use super::args::{Output, ScrubArgs};
@@ -12,6 +14,7 @@ use crate::admin::ClusterStatus;
 use crate::admin::progress::Progress;
 use crate::data::consistency::Consistency;
 use crate::net::entropy;
+use crate::wire::status::NodeStatus;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
@@ -24,17 +27,28 @@ pub(super) async fn run_as_given(args: ScrubArgs) -> Result<ExitCode, CliError> 
     let client = connect::to_seeds(&args.connect, Consistency::default()).await?;
     let until = entropy::instant() + args.wait;
     let (layout, _) = client.layout();
-    let mut unreachable = Vec::new();
-    for member in &layout.members {
-        if let Err(error) = client.scrub(member.id).await {
-            unreachable.push(format!("{} does not answer: {error}", member.name));
-        }
-    }
     let json_wanted = args.connect.output == Output::Json;
     let progress = Progress::new("comparing", "partitions", None, json_wanted);
+    // The latest reason why each member's rows cannot be compared. The first is shown at once, because a scrub can take hours.
+    let mut obstacles: BTreeMap<String, String> = BTreeMap::new();
+    let mut note = |name: &str, status: &Result<NodeStatus, String>| {
+        let Some(line) = obstacle(name, status) else { return };
+        if obstacles.insert(name.to_owned(), line.clone()).is_none() {
+            progress.say(&line);
+        }
+    };
+    let started = join_all(layout.members.iter().map(|member| client.scrub(member.id))).await;
+    for (member, status) in layout.members.iter().zip(started) {
+        note(&member.name, &status.map_err(|error| error.to_string()));
+    }
     let cluster = loop {
         let cluster = ClusterStatus::poll(&client, args.connect.timeout).await;
-        let scrubs = || cluster.nodes.iter().filter_map(|(_, status)| Some(status.as_ref().ok()?.scrub));
+        for (member, status) in cluster.nodes.iter().filter(|(_, status)| status.is_ok()) {
+            note(&member.name, status);
+        }
+        // The scrub of a node whose store has failed never ends.
+        let statuses = || cluster.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
+        let scrubs = || statuses().filter(|status| status.fenced.is_none()).map(|status| status.scrub);
         let done: u64 = scrubs().map(|scrub| scrub.partitions_done).sum();
         (progress.items()..done).for_each(|_| progress.advance(0));
         if !scrubs().any(|scrub| scrub.running) {
@@ -49,14 +63,14 @@ pub(super) async fn run_as_given(args: ScrubArgs) -> Result<ExitCode, CliError> 
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     };
+    cluster.nodes.iter().for_each(|(member, status)| note(&member.name, status));
     drop(progress);
     client.close();
     let mut rows = vec![["NODE", "PARTITIONS", "ROWS", "SKIPPED", "FOUND"].map(str::to_owned).to_vec()];
-    let mut is_clean = unreachable.is_empty();
+    let mut is_clean = obstacles.is_empty();
     let mut nodes = Vec::new();
     for (member, status) in &cluster.nodes {
         let Ok(status) = status else {
-            is_clean = false;
             rows.push([&member.name[..], "-", "-", "-", "-"].map(str::to_owned).to_vec());
             continue;
         };
@@ -69,7 +83,18 @@ pub(super) async fn run_as_given(args: ScrubArgs) -> Result<ExitCode, CliError> 
             "skipped": scrub.skipped, "findings": scrub.findings,
         }));
     }
-    let notes: String = unreachable.iter().map(|line| format!("{line}\n")).collect();
-    emit(args.connect.output, || columns(&rows) + &notes, || json!({ "well": is_clean, "nodes": nodes }))?;
+    let notes: String = obstacles.values().map(|line| format!("{line}\n")).collect();
+    let object = || json!({ "well": is_clean, "nodes": nodes, "not_compared": obstacles });
+    emit(args.connect.output, || columns(&rows) + &notes, object)?;
     Ok(exit_code(is_clean))
+}
+
+/// Returns the reason why the rows of the member `name` cannot be compared, if there is one.
+fn obstacle(name: &str, status: &Result<NodeStatus, String>) -> Option<String> {
+    match status {
+        Ok(status) => {
+            status.fenced.as_ref().map(|cause| format!("{name} serves no data, so its partitions are skipped: {cause}"))
+        }
+        Err(why) => Some(format!("{name} does not answer, so its partitions are skipped: {why}")),
+    }
 }

@@ -1,9 +1,11 @@
 //! Operating a cluster in which a node has just restarted, is down, is damaged or has other settings.
 
+use std::fs;
 use std::time::Duration;
 
+use crate::cluster::backup::{files_in, noise};
 use crate::cluster::observability::start_with;
-use crate::common::{run_test, told};
+use crate::common::{Cluster, run_test, told};
 
 const LONGEST: Duration = Duration::from_secs(240);
 
@@ -49,5 +51,47 @@ fn doctor_names_a_setting_that_differs_and_a_node_that_it_cannot_compare() {
         cluster.until_all_see_each_other().await;
         let report = cluster.operate("doctor --read-only").await.expect(1).out;
         told(&report, &["`limits.key_size_max` must be equal on all nodes, but differs: n1, n3 | n2"]);
+    });
+}
+
+#[test]
+fn a_scrub_names_a_dead_node_and_skips_its_partitions() {
+    run_test(LONGEST, async {
+        let mut cluster = Cluster::start(3).await;
+        cluster.until_all_see_each_other().await;
+        cluster.stop(3).await;
+        // Waiting for the dead owner in each of the 1,024 partitions would take over an hour.
+        let report = cluster.operate("scrub --wait 60s --output json").await.expect(1).json();
+        assert_eq!(report["nodes"][0]["skipped"], 1_024, "{report:#}");
+        told(report["not_compared"]["n3"].as_str().expect("a reason"), &["n3 does not answer"]);
+    });
+}
+
+#[test]
+fn a_scrub_names_the_node_on_which_it_finds_damage() {
+    run_test(LONGEST, async {
+        let mut cluster = start_with(3, "").await;
+        let mut resp = cluster.resp(1).await;
+        for key in 0..100 {
+            let name = format!("photo:{key}");
+            assert_eq!(resp.ask(&[b"SET", name.as_bytes(), &noise(key, 10_000)]).await, "+OK");
+        }
+        cluster.operate("status --wait in-sync --timeout 60s").await.expect(0);
+        cluster.stop(2).await;
+        let (part, mut flipped) = (noise(2, 5_032).split_off(5_000), 0);
+        let files = files_in(&cluster.node(2).store.join("store"));
+        for path in files.iter().filter(|path| path.extension().is_some_and(|extension| extension == "blob")) {
+            let mut bytes = fs::read(path).unwrap();
+            if let Some(at) = bytes.windows(part.len()).position(|window| window == part) {
+                bytes[at] ^= 1;
+                fs::write(path, bytes).unwrap();
+                flipped += 1;
+            }
+        }
+        assert!(flipped > 0, "a clean shutdown writes the value to a blob file");
+        cluster.restart(2).await;
+        // Until n2 sees its peers, it would skip its partitions unread.
+        cluster.until_all_see_each_other().await;
+        told(&cluster.operate("scrub --wait 60s").await.expect(1).out, &["n2 serves no data", "damaged"]);
     });
 }

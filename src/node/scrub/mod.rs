@@ -165,10 +165,15 @@ impl Scrub {
         self.tries += 1;
         self.next_us = now_us + wait_us.max(self.pause_us);
         if self.tries > TRIES_MAX {
-            self.report.skipped += 1;
-            self.report.partitions_done += 1;
-            self.next_partition();
+            self.skip_partition();
         }
+    }
+
+    /// Counts the current partition as skipped, and continues with the next.
+    pub(super) fn skip_partition(&mut self) {
+        self.report.skipped += 1;
+        self.report.partitions_done += 1;
+        self.next_partition();
     }
 
     /// Postpones the current row range because an owner is down or the partition is still catching up.

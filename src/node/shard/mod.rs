@@ -306,7 +306,7 @@ impl Shard {
             }
             Event::News(News::Scrub) => {
                 let (Background { scrubber, .. }, cx) = &mut self.split_background(now, overlay, out);
-                scrubber.begin(cx, now.mono_us);
+                scrubber.begin_for_operator(cx);
                 Ok(())
             }
             Event::News(News::RoundTrip(node, round_trip_us)) => {

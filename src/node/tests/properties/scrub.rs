@@ -63,3 +63,13 @@ fn a_large_set_is_compared_in_bounded_ranges() {
         assert_eq!(cluster.scrub(0).0.findings, 1, "{lost} lost");
     }
 }
+
+#[test]
+fn a_requested_scrub_skips_the_partitions_of_a_dead_owner_at_once() {
+    let mut cluster = Cluster::with_layout(crate::node::tests::harness::numbered(3, 3, 16));
+    cluster.take_down(2);
+    cluster.deliver(0, Event::News(News::Scrub));
+    (0..32).for_each(|_| cluster.tick(1));
+    let report = cluster.nodes[0].1.status().scrub;
+    assert_eq!((report.running, report.skipped, report.findings), (false, 16, 0));
+}
