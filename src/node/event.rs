@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::feed::Round;
 use super::flush::FlushOrder;
 use super::io::RequestTicket;
+use super::limits::ShardLimits;
 use super::repair::Outcome;
 use crate::data::id::NodeId;
 use crate::data::op::{Op, Request, ScanRequest};
@@ -52,6 +53,8 @@ pub(crate) enum News {
     View(Arc<View>),
     /// An operator asked for a scrub.
     Scrub,
+    /// An operator has changed the node's limits.
+    Limits(ShardLimits),
     /// A connection to this peer was established. Messages sent while there was none were lost.
     LinkUp(NodeId),
     /// The connection to this peer broke, so the requests in flight to it will not be answered.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::cluster::backup::{files_in, noise};
 use crate::cluster::observability::start_with;
-use crate::common::{Cluster, run_test, told};
+use crate::common::{Cluster, WAIT_MAX, run_test, send_signal, told, until};
 
 const LONGEST: Duration = Duration::from_secs(240);
 
@@ -93,5 +93,22 @@ fn a_scrub_names_the_node_on_which_it_finds_damage() {
         // Until n2 sees its peers, it would skip its partitions unread.
         cluster.until_all_see_each_other().await;
         told(&cluster.operate("scrub --wait 60s").await.expect(1).out, &["n2 serves no data", "damaged"]);
+    });
+}
+
+#[test]
+fn sighup_raises_the_space_for_hints_and_an_invalid_limit_changes_nothing() {
+    run_test(LONGEST, async {
+        let cluster = start_with(1, "lanes = 2\n[limits]\nhints_size_max = \"64MiB\"").await;
+        assert_eq!(cluster.metric(1, "hint_bytes_max").await, 64 << 20);
+        cluster.edit_settings(1, "64MiB", "128MiB");
+        send_signal(cluster.pid(1), libc::SIGHUP);
+        until("the limit is raised", WAIT_MAX, async || cluster.metric(1, "hint_bytes_max").await == 128 << 20).await;
+
+        // The file is valid, but the running node still accepts values of 8 MiB.
+        cluster.edit_settings(1, "\"128MiB\"", "\"4MiB\"\nvalue_size_max = \"1MiB\"");
+        send_signal(cluster.pid(1), libc::SIGHUP);
+        cluster.until_logged(1, "keeping the current rates and limits: limits.hints_size_max").await;
+        assert_eq!(cluster.metric(1, "hint_bytes_max").await, 128 << 20);
     });
 }

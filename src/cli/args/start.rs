@@ -123,7 +123,8 @@ Settings can also come from the environment: TIDEWATER_MEMORY=1GiB or, with two 
 the dot, TIDEWATER_SWIM__PROBE_PERIOD=500ms. --set overrides the environment, which overrides the file.
 
 SIGTERM and Ctrl-C stop the node cleanly. It reloads its certificate, key and authority files when
-they change, and on SIGHUP.")]
+they change, and on SIGHUP. SIGHUP also reloads log.filter, sync_rate, backup.rate,
+limits.siblings_max, limits.hints_size_max and limits.requests_max.")]
 pub struct NodeArgs {
     /// The configuration file; deploy/node.toml describes every setting
     #[arg(long, value_name = "FILE", env = "TIDEWATER_CONFIG")]

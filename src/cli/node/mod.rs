@@ -1,7 +1,8 @@
-//! `tidewater node`: runs one node in the foreground until SIGTERM or SIGINT. SIGHUP reloads its certificates
-//! and its log filter.
+//! `tidewater node`: runs one node in the foreground until SIGTERM or SIGINT. SIGHUP reloads its certificates,
+//! its log filter, and its rates and limits.
 
 mod launcher;
+mod limits_reload;
 mod listen;
 mod log_reload;
 mod probe;
@@ -101,7 +102,7 @@ async fn serve(mut loaded: Loaded, extra: ExtraSettings, source: SettingsSource)
     // Installed before start-up, which can be slow. A signal received meanwhile takes effect after start-up, unless the
     // node is still waiting for the cluster record.
     let listen = |kind| signal(kind).map_err(CliError::io("cannot install signal handlers"));
-    let hangup = listen(SignalKind::hangup())?;
+    let (hangup, limits_hangup) = (listen(SignalKind::hangup())?, listen(SignalKind::hangup())?);
     task::spawn(log_reload::on_hangup(listen(SignalKind::hangup())?, source.clone()));
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
     if let Some(member) = extra.host.member.as_ref().or(loaded.config.member()).cloned() {
@@ -117,7 +118,7 @@ async fn serve(mut loaded: Loaded, extra: ExtraSettings, source: SettingsSource)
             _ = terminate.recv() => {}
         }
     };
-    let node = start(config, extra, Service::new(source), stop()).await?;
+    let node = start(config.clone(), extra, Service::new(source.clone()), stop()).await?;
     let ready = ReadyFile::write(&data).map_err(CliError::io(format!("cannot write to {}", data.display())))?;
     systemd::notify("STATUS=running");
     systemd::notify("READY=1");
@@ -130,10 +131,11 @@ async fn serve(mut loaded: Loaded, extra: ExtraSettings, source: SettingsSource)
             let _ = tokio::time::timeout(shutdown_delay, stop()).await;
         }
     };
-    // The last two never finish. Dropping them here releases their handles, which would keep the store open.
+    // The last three never finish. Dropping them here releases their handles, which would keep the store open.
     tokio::select! {
         () = stopping => {}
         () = reload::watch(hangup, node.host.identity().clone(), tls_files, tls_contents) => {}
+        () = limits_reload::watch(limits_hangup, source, config, node.host.handle().clone()) => {}
         () = systemd::feed_watchdog(node.host.handle().clone()) => {}
     }
     tracing::info!("stopping");

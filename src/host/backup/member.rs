@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use super::objects::Uploader;
 use super::service::Service;
 use super::target::Folder;
-use super::{BackupError, Cipher, Target, blocking, read_inventory};
+use super::{BackupError, BackupSettings, Cipher, Target, blocking, read_inventory};
 use crate::host::clock;
 use crate::host::locks::lock;
 use crate::net::task;
@@ -154,7 +154,9 @@ impl Service {
         let inventory = read_inventory(folder, partitions, clock::wall_ms(), pacer).await?;
         let path = folder.join(INVENTORY);
         tokio::fs::write(&path, codec::encode(&inventory)).await.map_err(BackupError::io("write", &path))?;
-        let (mut uploader, mut files) = (Uploader::new(target, &self.settings, scheduler.clone()), Vec::new());
+        let bytes_per_second = self.bytes_per_second.load(Ordering::Relaxed);
+        let settings = BackupSettings { bytes_per_second, ..self.settings.clone() };
+        let (mut uploader, mut files) = (Uploader::new(target, &settings, scheduler.clone()), Vec::new());
         for (name, bytes) in names {
             self.check_disk()?;
             let file = uploader.store(folder, &name).await?;

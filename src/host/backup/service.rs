@@ -33,6 +33,8 @@ const CHECKPOINTS: &str = "checkpoints";
 
 pub(super) struct Service {
     pub settings: BackupSettings,
+    /// The current value of `backup.rate`, which replaces the one in `settings`.
+    pub bytes_per_second: AtomicU64,
     pub cluster: String,
     pub limits: SizeLimits,
     pub checkpoints: PathBuf,
@@ -77,6 +79,7 @@ impl Backups {
         let port = handle.control().backups();
         let service = Arc::new(Service {
             settings: settings.clone(),
+            bytes_per_second: AtomicU64::new(settings.bytes_per_second),
             cluster: config.cluster.clone(),
             limits: SizeLimits {
                 key_bytes_max: config.limits.key_bytes_max,
@@ -122,6 +125,13 @@ pub(in crate::host) struct BackupPort {
 impl BackupPort {
     fn service(&self) -> Option<Arc<Service>> {
         self.service.get()?.upgrade()
+    }
+
+    /// Sets the rate of the uploads that begin later.
+    pub(in crate::host) fn set_rate(&self, bytes_per_second: u64) {
+        if let Some(service) = self.service() {
+            service.bytes_per_second.store(bytes_per_second, Ordering::Relaxed);
+        }
     }
 
     /// Checks the certificate of `link`, and answers `request` in the background through `reply`.

@@ -6,6 +6,7 @@ mod fitness;
 mod http;
 mod interest;
 mod interpreters;
+mod limits;
 mod machine;
 mod member;
 mod namespaces;
@@ -16,7 +17,7 @@ mod scans;
 mod status;
 
 use std::num::NonZeroU64;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
 
 use tokio::sync::oneshot;
@@ -105,7 +106,7 @@ struct Inner {
     access: Access,
     telemetry: Arc<Telemetry>,
     scheduler: Scheduler,
-    requests_max: usize,
+    requests_max: AtomicUsize,
     /// Approximate limit on the memory held by all lane inboxes. Without it, a lane with a slow disk would accumulate
     /// input indefinitely.
     waiting_bytes_max: usize,
@@ -166,7 +167,7 @@ impl Handle {
             access,
             telemetry,
             scheduler,
-            requests_max,
+            requests_max: AtomicUsize::new(requests_max),
             waiting_bytes_max,
             starting: AtomicBool::new(true),
             stopping: AtomicBool::new(false),
@@ -233,7 +234,7 @@ impl Handle {
     pub(crate) fn pipeline_window(&self) -> usize {
         let lanes = || self.inner.lanes.iter().map(|lane| &lane.requests);
         let limit = lanes().map(|lane| lane.concurrency_limit()).sum();
-        admission::pipeline_window(limit, lanes().map(|lane| lane.under_way()).sum(), self.inner.requests_max)
+        admission::pipeline_window(limit, lanes().map(|lane| lane.under_way()).sum(), self.requests_max())
     }
 
     /// Notifies the lanes that a client with requests in flight has disconnected, so that they cancel those requests.
@@ -395,7 +396,7 @@ impl Handle {
 
     fn refusal(&self, lane: &LaneSender) -> Option<RequestError> {
         let overloaded = |under_way| RequestError::Overloaded(format!("{under_way} requests are in flight"));
-        self.outage().or_else(|| too_many(lane, &self.inner.lanes, self.inner.requests_max).map(overloaded))
+        self.outage().or_else(|| too_many(lane, &self.inner.lanes, self.requests_max()).map(overloaded))
     }
 
     /// Returns the reason why the node runs no request at all, whatever its load.

@@ -309,6 +309,10 @@ impl Shard {
                 scrubber.begin_for_operator(cx);
                 Ok(())
             }
+            Event::News(News::Limits(limits)) => {
+                limits.apply_to(&mut self.options);
+                Ok(())
+            }
             Event::News(News::RoundTrip(node, round_trip_us)) => {
                 self.handle_round_trip(node, round_trip_us);
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);

@@ -186,7 +186,7 @@ impl Handle {
         let refusal = |why| RequestError::Overloaded(format!("cannot forward to {}: {why}", link.peer().name()));
         let (reply, answer) = oneshot::channel();
         match &mut *lock(&pending) {
-            all if all.len() >= self.inner.requests_max => {
+            all if all.len() >= self.requests_max() => {
                 return Err(refusal(format!("{} requests are in flight", all.len())));
             }
             all => drop(all.insert(ticket, reply)),
