@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use super::args::{ExportArgs, Output};
 use super::{CliError, EXIT_FAILED, connect, render};
+use crate::client::Client;
 use crate::data::consistency::Level;
 use crate::data::id::Namespace;
 use crate::transfer::export::{self, ExportOptions, ExportReport};
@@ -19,12 +20,26 @@ pub async fn run(args: ExportArgs) -> Result<ExitCode, CliError> {
 
 /// Like [`run`], with the value of `--db`.
 pub(super) async fn run_in(args: ExportArgs, namespace: Option<Namespace>) -> Result<ExitCode, CliError> {
+    check_output(&args)?;
+    let client = connect::to_seeds(&args.connect, args.reads.consistency()).await?;
+    write(client, args, namespace).await
+}
+
+pub(super) fn check_output(args: &ExportArgs) -> Result<(), CliError> {
     if args.connect.output == Output::Json {
         return Err(CliError::usage(
             "export always writes NDJSON: leave out --output (use --out FILE to write to a file)",
         ));
     }
-    let client = connect::to_seeds(&args.connect, args.reads.consistency()).await?;
+    Ok(())
+}
+
+/// Exports the keys of the cluster that `client` is connected to, prints the summary and closes the client.
+pub(super) async fn write(
+    client: Client,
+    args: ExportArgs,
+    namespace: Option<Namespace>,
+) -> Result<ExitCode, CliError> {
     // This level is for a cluster without a majority, in which serial reads would fail.
     let client = if args.reads.read == Some(Level::Count(1)) { client.non_serial() } else { client };
     let options = ExportOptions {

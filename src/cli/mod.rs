@@ -56,7 +56,7 @@ use tokio::runtime::{self, Runtime};
 pub use crate::admin::{CliError, EXIT_ABSENT, EXIT_DONE, EXIT_FAILED, EXIT_UNKNOWN, EXIT_USAGE};
 #[doc(hidden)]
 pub use aliases::*;
-use args::backup::{BackupVerb, DevRestore};
+use args::backup::{BackupExport, BackupVerb, DevRestore};
 use args::layout::ClusterVerb;
 use args::lists::ListVerb;
 use args::sorted_sets::SortedVerb;
@@ -183,7 +183,10 @@ fn run(verb: Verb, matches: &ArgMatches) -> Result<ExitCode, CliError> {
             (Some(url), namespace) => wait(import_redis::run(args, url, namespace)),
             (None, namespace) => wait(import::run_as(args, ImportFormat::of(matches), namespace.unwrap_or_default())),
         },
-        Verb::Export(args) => wait(export::run_in(args, args::database::of(matches))),
+        Verb::Export(args) => match BackupExport::of(matches) {
+            Some(source) => wait(backup::run_export(args, source, args::database::of(matches))),
+            None => wait(export::run_in(args, args::database::of(matches))),
+        },
         Verb::Demo(args) => wait(demo::run(args)),
         Verb::Sim(args) => wait(sim::run(args)),
         Verb::Bench(args) => bench::run(args),

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use crate::cluster::backup::{files_in, noise};
+use crate::cluster::backup::{self, files_in, noise};
 use crate::cluster::observability::start_with;
 use crate::common::{Cluster, WAIT_MAX, run_test, send_signal, told, until};
 
@@ -110,5 +110,26 @@ fn sighup_raises_the_space_for_hints_and_an_invalid_limit_changes_nothing() {
         send_signal(cluster.pid(1), libc::SIGHUP);
         cluster.until_logged(1, "keeping the current rates and limits: limits.hints_size_max").await;
         assert_eq!(cluster.metric(1, "hint_bytes_max").await, 128 << 20);
+    });
+}
+
+#[test]
+fn an_export_from_a_backup_undoes_a_mistaken_delete() {
+    run_test(LONGEST, async {
+        let cluster = backup::start(3, backup::DIRECTORY).await;
+        let mut resp = cluster.resp(1).await;
+        resp.run_all(&["SET cart:1 old", "SET cart:2 old", "SET other old"]).await;
+        let created = backup::create(&cluster).await;
+        resp.run_all(&["DEL cart:1 cart:2 other", "SET cart:3 new"]).await;
+        let scratch = cluster.path().join("scratch");
+        fs::create_dir(&scratch).unwrap();
+        let line =
+            format!("export --backup {} --prefix cart: --out cart.ndjson --scratch scratch", backup::id(&created));
+        told(&cluster.operate(&line).await.expect(0).err, &["export: 2 keys"]);
+        assert!(files_in(&scratch).is_empty(), "the scratch cluster is deleted");
+        cluster.operate("import cart.ndjson").await.expect(0);
+        assert_eq!(resp.pipeline(["GET cart:1", "GET cart:2", "EXISTS other"]).await, ["old", "old", ":0"]);
+        cluster.operate("export --backup nonsense").await.fails(1, &["nonsense"]);
+        cluster.operate("export --scratch scratch").await.fails(2, &["--backup"]);
     });
 }

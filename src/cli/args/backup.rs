@@ -1,4 +1,4 @@
-//! Arguments of `tidewater backup`, `tidewater restore` and `tidewater dev --restore`.
+//! Arguments of `tidewater backup`, `tidewater restore`, `tidewater dev --restore` and `tidewater export --backup`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -194,6 +194,51 @@ impl DevRestore {
             backup: dev.get_one("backup").cloned(),
             from_replicas: dev.get_flag("from_replicas"),
             key_file: dev.get_one("key_file").cloned(),
+        })
+    }
+}
+
+/// The values of `export --backup` and the flags that go with it.
+#[derive(Clone, Debug)]
+pub(in crate::cli) struct BackupExport {
+    pub id: String,
+    pub from: Option<TargetUrl>,
+    pub config: Option<PathBuf>,
+    pub key_file: Option<PathBuf>,
+    pub scratch: Option<PathBuf>,
+    pub wait: Duration,
+}
+
+impl BackupExport {
+    pub(super) fn add_flags(export: Command) -> Command {
+        let flag = |name: &'static str, value: &'static str, help: &'static str| {
+            Arg::new(name).long(name).value_name(value).help(help).help_heading("Backup")
+        };
+        let path = || clap::value_parser!(PathBuf);
+        let further = [
+            flag("from", "TARGET", "Read the backup from this directory or s3://BUCKET/PREFIX").value_parser(target),
+            flag("config", "FILE", "Use the [backup] settings of this node.toml").value_parser(path()),
+            flag("key-file", "FILE", KEY_FILE_HELP).value_parser(key_file),
+            flag("scratch", "DIR", "Directory for the scratch cluster [default: the system's]").value_parser(path()),
+            flag("wait", "TIME", "How long the scratch cluster may take to start, and again to get in sync")
+                .default_value("30m")
+                .value_parser(duration),
+        ];
+        export
+            .arg(flag("backup", "ID", "Export from this backup, through a scratch cluster on this machine"))
+            .args(further.map(|flag| flag.requires("backup")))
+    }
+
+    /// Extracts the flags from a parsed command line.
+    pub(in crate::cli) fn of(matches: &ArgMatches) -> Option<Self> {
+        let export = matches.subcommand_matches("export")?;
+        Some(Self {
+            id: export.get_one::<String>("backup")?.clone(),
+            from: export.get_one("from").cloned(),
+            config: export.get_one("config").cloned(),
+            key_file: export.get_one("key-file").cloned(),
+            scratch: export.get_one("scratch").cloned(),
+            wait: *export.get_one::<Duration>("wait")?,
         })
     }
 }

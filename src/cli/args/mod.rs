@@ -411,6 +411,7 @@ pub(super) fn command() -> Command {
     let command = command.subcommand(users::command()).subcommand(doctor::command()).subcommand(man_pages::command());
     overview::with_groups(command)
         .mut_subcommand("import", |import| super::import_redis::add_flag(import.arg(format)))
+        .mut_subcommand("export", backup::BackupExport::add_flags)
         .mut_subcommand("status", |status| {
             let except = Arg::new("except")
                 .long("except")
@@ -434,6 +435,7 @@ pub(super) fn command() -> Command {
 Examples:
   tidewater export > all.ndjson
   tidewater export --out all.ndjson --prefix user: --read one
+  tidewater export --out cart.ndjson --prefix cart: --backup ID
 
 Large sets, hashes and sibling lists span several records, which import combines again. A key with values
 of several types, caused by writes on both sides of a network partition, is reported and gets records for

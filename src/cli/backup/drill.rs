@@ -20,7 +20,7 @@ use crate::cli::connect::FRAME_BYTES_MAX;
 use crate::client::{Client, ClientOptions};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::id::NodeId;
-use crate::devcluster::{ClusterSpec, LocalCluster, Purpose, create_restored, own_program};
+use crate::devcluster::{ClusterSpec, LocalCluster, Purpose, StopSignals, create_restored, own_program};
 use crate::host::backup::{Manifest, Target, check_convergence, check_store};
 use crate::net::entropy;
 use crate::node::backup::{Expected, Inventory};
@@ -49,14 +49,45 @@ pub(super) struct DrillReport {
     pub keys: u64,
 }
 
-/// Runs the drill. The scratch cluster is put in `slot`, so that the caller can stop it after an error or a signal.
-pub(super) async fn run(
+/// A scratch cluster that is in sync, with a client that reads from all owners.
+pub(super) struct Restored<'a> {
+    cluster: &'a mut LocalCluster,
+    pub client: Client,
+    download: Duration,
+    catch_up: Duration,
+}
+
+/// Runs `work` with a private directory below `parent` and a slot for a scratch cluster. Stops that cluster and deletes the
+/// directory however the work ends, also after Ctrl-C.
+pub(super) async fn in_scratch<T>(
+    parent: Option<&Path>,
+    work: impl AsyncFnOnce(&Path, &mut Option<LocalCluster>) -> Result<T, CliError>,
+) -> Result<T, CliError> {
+    let mut stop = StopSignals::listen()?;
+    let parent = parent.map_or_else(std::env::temp_dir, Path::to_path_buf);
+    let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+    let scratch = tempfile::Builder::new().prefix("tidewater-verify-").permissions(private).tempdir_in(&parent);
+    let scratch = scratch.map_err(CliError::io(format!("cannot create a directory in {}", parent.display())))?;
+    let mut cluster = None;
+    let result = tokio::select! {
+        result = work(scratch.path(), &mut cluster) => result,
+        () = stop.received() => Err(CliError::failed("interrupted")),
+    };
+    if let Some(mut cluster) = cluster {
+        cluster.stop_all(Duration::ZERO).await;
+    }
+    result
+}
+
+/// Runs the first two steps of the drill. The scratch cluster is put in `slot`, so that the caller can stop it after an
+/// error or a signal.
+pub(super) async fn restore<'a>(
     target: &Target,
     manifest: &Manifest,
     inventories: &BTreeMap<NodeId, Inventory>,
     Options { scratch, wait, quiet }: Options<'_>,
-    slot: &mut Option<LocalCluster>,
-) -> Result<DrillReport, CliError> {
+    slot: &'a mut Option<LocalCluster>,
+) -> Result<Restored<'a>, CliError> {
     let (data, began) = (scratch.join("cluster"), entropy::instant());
     let spec = free_ports(manifest.layout.members.len() as u16)?;
     let advance = download_progress("restore", manifest.summary().bytes, quiet);
@@ -80,8 +111,20 @@ pub(super) async fn run(
     })
     .await?;
     until_in_sync(&client, wait).await?;
-    let catch_up = began.elapsed();
+    Ok(Restored { cluster, client, download, catch_up: began.elapsed() })
+}
 
+/// Runs the drill. `slot` is as for [`restore`].
+pub(super) async fn run(
+    target: &Target,
+    manifest: &Manifest,
+    inventories: &BTreeMap<NodeId, Inventory>,
+    options: Options<'_>,
+    slot: &mut Option<LocalCluster>,
+) -> Result<DrillReport, CliError> {
+    let (scratch, quiet) = (options.scratch, options.quiet);
+    let Restored { cluster, client, download, catch_up } =
+        restore(target, manifest, inventories, options, slot).await?;
     let view = View::new(Arc::new(manifest.layout.clone()));
     let expected = Expected::of(&view, inventories);
     let keys = read_everything(&client, scratch, quiet).await?;

@@ -1,9 +1,10 @@
-//! `tidewater backup`, `tidewater restore` and `tidewater dev --restore`.
+//! `tidewater backup`, `tidewater restore`, `tidewater dev --restore` and `tidewater export --backup`.
 //!
 //! A node creates backups. Listing and pruning run on a node too, or in this process if the flags name a target.
 //! Verifying and restoring always read the target from this process.
 
 mod drill;
+mod export;
 mod remote;
 mod restore;
 mod show;
@@ -22,6 +23,7 @@ use crate::config::{self, ExtraSettings, Loaded};
 use crate::host::backup::{BackupSettings, Catalog, Cipher, Target, prune};
 use crate::wire::backup::PruneOptions;
 
+pub(super) use self::export::run as run_export;
 pub(super) use restore::dev;
 
 pub(super) async fn run(verb: BackupVerb) -> Result<ExitCode, CliError> {

@@ -1,5 +1,6 @@
 //! `tidewater backup verify`: checks a backup at one of three depths, and prints the result.
 
+use std::path::Path;
 use std::process::ExitCode;
 
 use serde_json::{Value, json};
@@ -8,13 +9,13 @@ use super::drill::{self, DrillReport};
 use super::remote::Node;
 use super::{download_progress, emit, given_keys, local_settings, show};
 use crate::cli::args::Output;
-use crate::cli::args::backup::VerifyArgs;
+use crate::cli::args::backup::{SourceArgs, VerifyArgs};
 use crate::cli::{CliError, render};
-use crate::devcluster::StopSignals;
+use crate::devcluster::LocalCluster;
 use crate::host::backup::{BackupSettings, Catalog, Manifest, Target, check_files, load_inventories, verify_deep};
 
 pub(super) async fn run(args: VerifyArgs) -> Result<ExitCode, CliError> {
-    let target = open_target(&args).await?;
+    let target = open_target(&args.source, args.key_file.as_deref()).await?;
     let manifest = Catalog::select(&target, args.id.as_deref()).await?;
     let checked = check(&target.for_reading(&manifest)?, &manifest, &args).await;
     let drill = checked.map_err(|error| CliError::failed(format!("cannot verify backup {}: {error}", manifest.id)))?;
@@ -47,8 +48,8 @@ pub(super) async fn run(args: VerifyArgs) -> Result<ExitCode, CliError> {
 }
 
 /// Opens the backup target (the place where backups are stored) that the flags name, or else the cluster's own.
-async fn open_target(args: &VerifyArgs) -> Result<Target, CliError> {
-    let (source, (cipher, overrides)) = (&args.source, given_keys(args.key_file.as_deref())?);
+pub(super) async fn open_target(source: &SourceArgs, key_file: Option<&Path>) -> Result<Target, CliError> {
+    let (cipher, overrides) = given_keys(key_file)?;
     if let Some(settings) = local_settings(source, &overrides)? {
         return Ok(Target::open(&BackupSettings { cipher: cipher.or(settings.cipher), ..settings }).await?);
     }
@@ -67,29 +68,15 @@ async fn check(target: &Target, manifest: &Manifest, args: &VerifyArgs) -> Resul
     if !args.deep && !args.restore {
         return Ok(None);
     }
-    // The handlers make Ctrl-C stop the scratch cluster and delete the downloaded data.
-    let mut stop = StopSignals::listen()?;
-    let parent = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
-    let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
-    let scratch = tempfile::Builder::new().prefix("tidewater-verify-").permissions(private).tempdir_in(&parent);
-    let scratch = scratch.map_err(CliError::io(format!("cannot create a directory in {}", parent.display())))?;
     let quiet = args.quiet || args.source.connect.output == Output::Json;
-    let mut cluster = None;
-    let work = async {
+    let work = async |scratch: &Path, cluster: &mut Option<LocalCluster>| -> Result<Option<DrillReport>, CliError> {
         if args.restore {
-            let options = drill::Options { scratch: scratch.path(), wait: args.wait, quiet };
-            return drill::run(target, manifest, &inventories, options, &mut cluster).await.map(Some);
+            let options = drill::Options { scratch, wait: args.wait, quiet };
+            return drill::run(target, manifest, &inventories, options, cluster).await.map(Some);
         }
         let advance = download_progress("verify", manifest.summary().bytes, quiet);
-        verify_deep(target, manifest, &inventories, scratch.path(), &advance).await?;
+        verify_deep(target, manifest, &inventories, scratch, &advance).await?;
         Ok(None)
     };
-    let result = tokio::select! {
-        result = work => result,
-        () = stop.received() => Err(CliError::failed("interrupted")),
-    };
-    if let Some(mut cluster) = cluster {
-        cluster.stop_all(std::time::Duration::ZERO).await;
-    }
-    result
+    drill::in_scratch(args.scratch.as_deref(), work).await
 }
