@@ -13,23 +13,25 @@ use crate::data::id::{Incarnation, NodeId, hash64};
 use crate::net::admin::AdminClient;
 use crate::net::link::Link;
 use crate::net::tls::{Identity, Role};
+use crate::node::last_stop::{LastStop, StopMark};
 use crate::node::replica::resume;
 use crate::ring::record::Record;
 use crate::ring::view::View;
 use crate::storage::{DamageMarker, DataFolder, Start, Storage, StoreError};
 use crate::wire::admin::{AdminReply, AdminRequest, DotClaim};
 
-/// The longest downtime after which a node resumes its incarnation without asking the other members. A restart takes
-/// less time than this; restoring a disk snapshot takes more.
-const RESTART_MS_MAX: u64 = 30_000;
 /// The time limit for reaching a member. A member that is down delays the start by this long.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the incarnation of a node that shut down cleanly a moment ago. A restored snapshot carries a valid
-/// clean-shutdown mark, and only the age of the mark gives it away.
-pub(super) fn after_quick_restart(start: &Start, now_ms: u64) -> Option<Incarnation> {
-    start.clean.filter(|_| now_ms.checked_sub(start.stopped_ms).is_some_and(|gone_ms| gone_ms <= RESTART_MS_MAX))
+/// Returns the way in which the previous run in a data directory ended.
+pub(super) fn last_stop(start: &Start, now_ms: u64) -> LastStop {
+    let mark = match start.clean {
+        Some(_) => StopMark::Clean { at_ms: start.stopped_ms },
+        None if start.first => StopMark::NewDisk,
+        None => StopMark::Missing,
+    };
+    LastStop::of(mark, now_ms)
 }
 
 /// The facts from which a starting node chooses its incarnation.
@@ -43,10 +45,10 @@ pub(super) struct Evidence<'a> {
 }
 
 impl Evidence<'_> {
-    /// Returns the node's incarnation and records it in the store. `quick` is the result of [`after_quick_restart`].
-    pub(super) async fn choose(&self, quick: Option<Incarnation>) -> Result<Incarnation, StoreError> {
+    /// Returns the node's incarnation and records it in the store.
+    pub(super) async fn choose(&self, last_stop: LastStop) -> Result<Incarnation, StoreError> {
         let was_healthy = DamageMarker::new(&self.folder.store_path()).begin_run();
-        let resumed = match quick {
+        let resumed = match self.start.clean.filter(|_| last_stop == LastStop::Recent) {
             Some(incarnation) => Ok(incarnation),
             None => self.resume(was_healthy).await,
         };
@@ -113,18 +115,4 @@ pub(super) async fn confirm_dots(handle: &Handle, shared: &LaneShared, link: &Li
     let view = handle.view();
     let confirms = shared.run_blocking("checking a member's dots", move |store| resume::confirms(store, &view, &claim));
     AdminReply::DotsConfirmed { by: (confirms.await == Ok(true)).then(|| handle.me()) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_recently_stopped_node_resumes_without_asking() {
-        let start = Start { clean: Some(Incarnation(1)), stopped_ms: 1_000, first: false, starts: 2 };
-        let resumes = |now_ms| after_quick_restart(&start, now_ms).is_some();
-        assert!(resumes(1_000) && resumes(1_000 + RESTART_MS_MAX));
-        assert!(!resumes(1_001 + RESTART_MS_MAX), "a snapshot may have been restored meanwhile");
-        assert!(!resumes(999), "a clock that went backwards proves nothing");
-    }
 }

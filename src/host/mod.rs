@@ -208,7 +208,7 @@ impl Host {
             Wiped::Refused => tracing::warn!("ignoring a pending wipe because fault injection is not allowed"),
         }
         let (folder, start) = open_folder(config)?;
-        let quick = incarnation::after_quick_restart(&start, clock::wall_ms());
+        let last_stop = incarnation::last_stop(&start, clock::wall_ms());
         tracing::info!(node = config.name, first = start.first, "starting");
         let resources = resources::of(config);
         resources.excesses().for_each(|excess| tracing::warn!("this node {}. {}", excess.problem, excess.advice));
@@ -219,8 +219,7 @@ impl Host {
         let store = Arc::new(FailStop::new(engine).recording_damage(DamageMarker::new(&folder.store_path())));
         let is_founder = FounderMark::renew(&*store, start.starts, store.get(Space::Meta, STORE_ID_KEY)?.is_none())?;
         let store_id = store_id(&*store)?;
-        // After an unclean or a long stop, the store may lack writes of other nodes that this node has acknowledged.
-        let tail_lost = quick.is_none() && !start.first;
+        let tail_lost = last_stop.may_have_lost_writes();
         let was_superseded = SupersededMark::exists(&*store)?;
         let successor = ListedAddress::load_mark(&*store)?;
         let state = control::initial_state(config, settings, &identity, &folder, &*store, &*launcher, stop).await?;
@@ -229,7 +228,7 @@ impl Host {
         }
         let evidence =
             Evidence { me, start, folder: &folder, store: &*store, record: &state.record, identity: &identity };
-        let incarnation = evidence.choose(quick).await?;
+        let incarnation = evidence.choose(last_stop).await?;
         let (access, users) = UsersTask::load(config, settings, &*store)?;
         let admin_identity = identity.clone();
         let identity = identity.with_layout(state.record.origin);
@@ -285,6 +284,7 @@ impl Host {
             let options = ShardOptions { store: store_id, tail_lost, ..shard_options(config, lane, lane_count) };
             let mut overlay = Overlay::new(&*store as &dyn Storage);
             let mut shard = Shard::start_in(&lane_map, options, view.clone(), incarnation, clock::now(), &mut overlay)?;
+            shard.note_last_stop(last_stop);
             shard.obey_hint_lease(port.backups().lease.clone());
             match settings.feed_retain_ms {
                 Some(retain_ms) => shard.retain_log(retain_ms * 1_000),

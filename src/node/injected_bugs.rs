@@ -301,6 +301,8 @@ injected_bugs! {
     MinorityDotsListed = 343, "minority_dots_listed": "the feed lists a write only once a majority of the owners hold it";
     FingerprintsIgnored = 344, "fingerprints_ignored": "the feed resets a partition whose serial positions have repeated";
     ExpiriesUnconfirmed = 483, "expiries_unconfirmed": "an owner announces an expiry only if a majority shows the key as absent";
+    CrashesTrusted = 712, "crashes_trusted": "after an unclean stop, an owner counts only once it has heard all other owners";
+    StopsTrustedAlone = 713, "stops_trusted_alone": "after a long orderly stop, an owner counts only once it has heard a majority";
 }
 
 // The former name, kept so that existing programs still compile.

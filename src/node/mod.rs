@@ -59,6 +59,7 @@ mod in_turn;
 pub mod injected_bugs;
 pub mod io;
 pub(crate) mod lane;
+pub(crate) mod last_stop;
 pub(crate) mod limits;
 pub(crate) mod log_records;
 pub mod membership;

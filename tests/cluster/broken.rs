@@ -133,3 +133,23 @@ fn an_export_from_a_backup_undoes_a_mistaken_delete() {
         cluster.operate("export --scratch scratch").await.fails(2, &["--backup"]);
     });
 }
+
+#[test]
+fn strict_reads_work_after_a_reboot_beside_a_dead_member() {
+    run_test(LONGEST, async {
+        let mut cluster = start_with(3, "").await;
+        let keys = || (0..50).map(|key| format!("key{key}"));
+        let mut resp = cluster.resp(1).await;
+        resp.run_all(&Vec::from_iter(keys().map(|key| format!("SET {key} v")))).await;
+        cluster.operate("status --wait in-sync --timeout 60s").await.expect(0);
+        cluster.stop(3).await;
+        cluster.stop(2).await;
+        // A node trusts a shorter stop without asking any other.
+        tokio::time::sleep(Duration::from_secs(31)).await;
+        cluster.restart(2).await;
+        for option in ["OWNERS yes", "MAXAGE 500", "SERIAL yes"] {
+            let reads = || keys().map(|key| format!("TW.WITH {option} -- GET {key}"));
+            until(option, 3 * WAIT_MAX, async || resp.pipeline(reads()).await == ["v"; 50]).await;
+        }
+    });
+}

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::anti_entropy::AntiEntropy;
 use super::io::ShardOptions;
+use super::last_stop::LastStop;
 // `repair` is also the former name of `read_repair`.
 pub use super::read_repair::*;
 use crate::data::clock::Now;
@@ -58,6 +59,9 @@ pub(super) struct Repair {
     /// Minimum number of parts to run when the round's timer next fires. Set to a whole round at start-up and when a peer
     /// returns.
     parts_due: u16,
+    pub last_stop: LastStop,
+    /// The monotonic time at which a replica first caught up with a majority after an orderly stop, while an owner was down.
+    majority_at_us: Option<u64>,
 }
 
 impl Repair {
@@ -82,6 +86,8 @@ impl Repair {
             round_at_us: now.mono_us,
             part: 0,
             parts_due: ROUND_PARTS,
+            last_stop: LastStop::Unclean,
+            majority_at_us: None,
         }
     }
 

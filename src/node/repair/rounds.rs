@@ -7,6 +7,7 @@ use crate::data::id::{NodeId, Partition};
 use crate::node::context::ShardContext;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
+use crate::node::last_stop::LastStop;
 use crate::node::replica::{PartitionState, RECENT_US};
 use crate::ring::capability::Capability;
 use crate::ring::view::View;
@@ -22,6 +23,9 @@ pub(super) const ROUND_PARTS: u16 = 8;
 const TRIMMED_AT_ONCE: u64 = 256;
 /// The maximum number of keys whose read repairs are sent in one step.
 const REPAIRS_AT_ONCE: usize = 32;
+/// After an orderly stop, the remaining owners get this long to appear once a majority has answered. A node that has just
+/// started sees a member as down until it has reached it.
+const MINORITY_WAIT_US: u64 = 1_500_000;
 
 /// Counts the owned partitions whose owners are all up, and in which this replica has caught up with each of them.
 fn count_caught_up(cx: &ShardContext) -> u64 {
@@ -118,6 +122,9 @@ impl Repair {
         }
         cx.stats.add("logs_too_long_total", u64::from(is_long));
         for (partition, all) in caught_up {
+            if !all && self.trusts_last_stop(cx, partition) {
+                cx.replica.trust_tail(partition);
+            }
             let is_bootstrapping = cx.replica.is_bootstrapping(cx.overlay, partition)?;
             let all = all && (!is_bootstrapping || self.has_caught_up_on_operations(cx, partition));
             let awaits_vote = cx.bootstrap_awaits_vote(partition);
@@ -136,6 +143,19 @@ impl Repair {
             cx.stats.set(PARTITIONS_CAUGHT_UP, count);
         }
         Ok(self.part == 0)
+    }
+
+    /// Returns true if a replica that has caught up with the owners that are up need not wait for the others: the node has
+    /// stopped in order, and those owners are a majority, in both layouts during a change.
+    fn trusts_last_stop(&mut self, cx: &ShardContext, partition: Partition) -> bool {
+        let (me, view, bug) = (cx.options.me, cx.view, cx.options.planted);
+        let has_answered = |node: &NodeId| *node == me || view.is_up(*node) && !cx.fences.is_fenced(view, *node);
+        let others = view.co_owners(partition);
+        let is_majority = view.owners(partition).filter(has_answered).count() > view.owner_count() / 2
+            && (others.is_empty() || others.iter().copied().filter(has_answered).count() > others.len() / 2);
+        (self.last_stop == LastStop::Orderly || bug == InjectedBug::CrashesTrusted)
+            && (is_majority || bug == InjectedBug::StopsTrustedAlone)
+            && cx.now.mono_us >= *self.majority_at_us.get_or_insert(cx.now.mono_us) + MINORITY_WAIT_US
     }
 
     /// Drops the IDs that need no longer accompany a total, and the received ones that no retry can still use.

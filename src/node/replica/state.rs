@@ -52,7 +52,7 @@ pub struct PartitionState {
     /// Not persisted.
     pub behind: bool,
     /// True if an unclean shutdown may have lost the last acknowledged writes. Cleared once the replica has caught up
-    /// with all other owners. Not persisted.
+    /// with all other owners or, after an orderly stop, with a majority. Not persisted.
     pub tail_lost: bool,
     /// This node creates no more writes in this partition with a timestamp below this one. Garbage collection relies on
     /// that promise.
@@ -227,6 +227,13 @@ impl Replica {
             if all && std::mem::take(&mut state.novice) {
                 self.schedule_checkpoint(partition);
             }
+        }
+    }
+
+    /// Records that this replica has lost no write at its last stop. A replica that started empty still bootstraps.
+    pub(crate) fn trust_tail(&mut self, partition: Partition) {
+        if let Some(state) = self.partitions[partition.0 as usize].as_deref_mut() {
+            state.tail_lost = false;
         }
     }
 

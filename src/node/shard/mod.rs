@@ -64,6 +64,7 @@ use super::handover::Handover;
 use super::hints::Hints;
 use super::hints::handoff::Handoff;
 use super::injected_bugs::InjectedBug;
+use super::last_stop::LastStop;
 use super::log_records::{self, Packing};
 pub use super::released::run_turn;
 use super::repair::{Job, Repair};
@@ -512,6 +513,11 @@ impl Shard {
     /// Sets the size beyond which the log keeps no entries for unreachable owners.
     pub(crate) fn limit_log(&mut self, bytes_max: u64) {
         self.background.repair.log_bytes_max = bytes_max;
+    }
+
+    /// Tells a new shard how the node's previous run ended. Without this call, `tail_lost` stands for an unclean stop.
+    pub(crate) fn note_last_stop(&mut self, last_stop: LastStop) {
+        self.background.repair.last_stop = last_stop;
     }
 
     /// Keeps each log entry for at least `retain_us` after all owners have it, as far as the log's limit allows.

@@ -31,6 +31,7 @@ mod lost_ids;
 mod lower_level;
 mod missed_strings;
 mod notifications;
+mod orderly_stops;
 mod progress;
 mod properties;
 mod rare_bugs;

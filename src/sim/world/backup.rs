@@ -14,6 +14,7 @@ use crate::data::id::{Dot, Incarnation, OpId, Partition, StoreId};
 use crate::data::mutation::Delta;
 use crate::node::backup::{Coverage, HintLease, Inventory, LEASE_US, restore_batch, restored_record};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::last_stop::StopMark;
 use crate::node::serial::inspect_vote;
 use crate::ring::record::{RECORD_VERSION, Record};
 use crate::ring::view::View;
@@ -241,9 +242,13 @@ impl World {
     }
 
     fn replace_disk(&mut self, at: usize, disk: SimDisk) {
+        let at_ms = self.now_of(at).wall_ms;
         let node = &mut self.nodes[at];
         (node.disk, node.store) = (disk, StoreId(self.identity.draw()));
-        node.clean = self.planted == InjectedBug::RestoreResumesIncarnation;
+        node.stop_mark = match self.planted {
+            InjectedBug::RestoreResumesIncarnation => StopMark::Clean { at_ms },
+            _ => StopMark::Missing,
+        };
         // A restored write is durable, whether or not the old disk had fsynced it.
         self.ghost.synced(at);
         self.ghost.forgot(at, None, self.now_us);

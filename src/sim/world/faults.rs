@@ -2,8 +2,10 @@
 
 use super::events::Event;
 use super::{HOUR_MS, World};
+use crate::data::id::mix64;
 use crate::node::coordinator::HEARS_US;
 use crate::node::event::{Event as Input, News};
+use crate::node::last_stop::{RESTART_MS_MAX, StopMark};
 use crate::node::shard::Shard;
 use crate::sim::disk::Broken;
 use crate::sim::exemption::Exemption;
@@ -136,7 +138,10 @@ impl World {
             // A node whose store has failed cannot record a clean shutdown.
             if self.nodes[node].disk.sync().is_ok() {
                 self.ghost.synced(node);
-                self.nodes[node].clean = is_whole;
+                // No run lasts long enough for a long stop, so half of the marks are dated back.
+                let is_long = !self.plan.is_timed() && mix64(self.now_us ^ down_us) % 2 == 1;
+                let at_ms = self.now_of(node).wall_ms.saturating_sub(if is_long { 2 * RESTART_MS_MAX } else { 0 });
+                self.nodes[node].stop_mark = if is_whole { StopMark::Clean { at_ms } } else { StopMark::Missing };
             }
             self.after(down_us, Event::Start { node });
         }

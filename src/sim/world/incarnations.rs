@@ -3,15 +3,16 @@
 use super::World;
 use crate::data::id::{Dot, Incarnation, Partition};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::last_stop::LastStop;
 use crate::node::replica::resume;
 use crate::sim::check::floors;
 use crate::storage::Storage;
 
 impl World {
-    /// Sets and records the incarnation of node `at`. `clean` is true if the node has just shut down cleanly.
-    pub(super) fn choose_incarnation(&mut self, at: usize, clean: bool) {
+    /// Sets and records the incarnation of node `at`.
+    pub(super) fn choose_incarnation(&mut self, at: usize, last_stop: LastStop) {
         let environment = self.nodes[at].store.0.wrapping_add(self.nodes[at].boots);
-        if !clean && self.now_us > 0 && self.planted != InjectedBug::IncarnationResumed {
+        if last_stop != LastStop::Recent && self.now_us > 0 && self.planted != InjectedBug::IncarnationResumed {
             let (resumed, new) = (self.resumable(at, environment), Incarnation(self.identity.draw()));
             self.nodes[at].incarnation = resumed.unwrap_or(new);
             self.count(if resumed.is_some() { "sim_incarnations_resumed" } else { "sim_incarnations_minted" }, 1);

@@ -51,6 +51,7 @@ use crate::data::row::{Register, Row};
 use crate::node::control::Control;
 use crate::node::event::{Event as Input, News};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::last_stop::StopMark;
 use crate::node::scheduler::Budget;
 use crate::ring::capability::Capability;
 use crate::ring::circle::Fallbacks;
@@ -103,8 +104,8 @@ pub struct Node {
     /// True if a shard found that the disk lost some of the node's own writes, so the node must not reuse its writer ID
     /// after a restart.
     lost_own_writes: bool,
-    /// True if the disk records a clean shutdown.
-    clean: bool,
+    /// The trace that the previous run has left on the disk.
+    stop_mark: StopMark,
     /// Counts the power cuts of the node's machine.
     boots: u64,
     /// Counts the node's starts. Events addressed to an earlier process are dropped.
@@ -238,7 +239,7 @@ impl World {
                 placement: base.clone(),
                 incarnation: Incarnation(identity.draw()),
                 lost_own_writes: false,
-                clean: false,
+                stop_mark: StopMark::NewDisk,
                 boots: 0,
                 process: 0,
                 paused_until: 0,

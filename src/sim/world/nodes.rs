@@ -11,6 +11,7 @@ use crate::node::effects::{ClientReply, Effects};
 use crate::node::event::{Event as Input, News};
 use crate::node::io::ShardOptions;
 use crate::node::lane;
+use crate::node::last_stop::{LastStop, StopMark};
 use crate::node::log_records;
 use crate::node::repair::ReplayPace;
 use crate::node::replica::Overlay;
@@ -43,7 +44,8 @@ impl World {
         let reality: Vec<bool> = (0..self.nodes.len())
             .map(|of| of == at || self.now_us == 0 || self.is_reachable(at, of) || self.chaos.chance(100_000))
             .collect();
-        let clean = std::mem::take(&mut self.nodes[at].clean);
+        let mark = std::mem::replace(&mut self.nodes[at].stop_mark, StopMark::Missing);
+        let last_stop = LastStop::of(mark, self.now_of(at).wall_ms);
         let stores: Vec<StoreId> = self.nodes.iter().map(|node| node.store).collect();
         let node = &mut self.nodes[at];
         node.stores = reality.iter().zip(stores).map(|(up, store)| if *up { store } else { StoreId(0) }).collect();
@@ -51,7 +53,7 @@ impl World {
         node.disk.set_broken(Broken::Nothing);
         self.start_gossip(at);
         self.start_control(at);
-        self.choose_incarnation(at, clean);
+        self.choose_incarnation(at, last_stop);
         let view = self.view_of(at);
         let now = self.now_of(at);
         let mut options = ShardOptions::new(self.nodes[at].id);
@@ -66,7 +68,7 @@ impl World {
         options.horizon_us = self.plan.horizon_us;
         options.objects_bytes = OBJECTS_BYTES;
         options.store = self.nodes[at].store;
-        options.tail_lost = !clean;
+        options.tail_lost = last_stop.may_have_lost_writes();
         options.planted = self.planted;
         let node = &mut self.nodes[at];
         node.process += 1;
@@ -90,6 +92,7 @@ impl World {
             let (options, incarnation) = (ShardOptions { lane, ..options.clone() }, node.incarnation);
             let mut shard = Shard::start_in(&node.lane_map, options, view.clone(), incarnation, now, &mut overlay)
                 .expect("a node starts on a disk that works");
+            shard.note_last_stop(last_stop);
             shard.limit_log(log_bytes_max);
             shard.pace_replays(pace);
             if self.plan.kinds.contains(&FEED) {
@@ -330,6 +333,7 @@ impl World {
     pub(super) fn wipe(&mut self, at: usize) {
         let before = self.knowledge(at);
         self.nodes[at].disk.wipe();
+        self.nodes[at].stop_mark = StopMark::NewDisk;
         self.levels.votes.lose_disk(at);
         self.nodes[at].store = StoreId(self.identity.draw());
         self.ghost.forgot(at, None, self.now_us);
