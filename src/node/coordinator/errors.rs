@@ -22,14 +22,21 @@ impl Coordinator {
         needed: u8,
         expected_acks: &NodeMap<Ack>,
     ) -> RequestError {
-        let missing = owners_outside(cx.view, partition, expected_acks);
+        let missing = owners_outside(cx.view, partition, expected_acks, |node| !cx.view.is_up(node));
         RequestError::Unavailable { needed, reachable: expected_acks.len() as u8, missing }
     }
 }
 
-/// Returns the names of the partition's owners that have no entry in `acks`.
-fn owners_outside(view: &View, partition: Partition, acks: &NodeMap<Ack>) -> Vec<String> {
-    view.owners(partition).filter(|owner| !acks.contains(*owner)).map(|owner| view.name_of(owner).to_string()).collect()
+/// Returns the names of the partition's owners that have no entry in `acks`. While a layout change makes writes count the
+/// owners of the other layout too, the result also has those of them that `is_obstacle` selects.
+fn owners_outside(
+    view: &View,
+    partition: Partition,
+    acks: &NodeMap<Ack>,
+    is_obstacle: impl Fn(NodeId) -> bool,
+) -> Vec<String> {
+    let owners = view.write_owners(partition).filter(|node| view.is_owner(partition, *node) || is_obstacle(*node));
+    owners.filter(|owner| !acks.contains(*owner)).map(|owner| view.name_of(owner).to_string()).collect()
 }
 
 /// Returns the error of a node that has not joined the layout yet, or has left it.
@@ -83,7 +90,7 @@ pub(super) fn timeout(
     acks: &NodeMap<Ack>,
     mutation: bool,
 ) -> RequestError {
-    let missing = owners_outside(cx.view, running.partition, acks);
+    let missing = owners_outside(cx.view, running.partition, acks, |_| mutation);
     RequestError::Timeout { needed, got: acks.len() as u8, missing, mutation }
 }
 

@@ -30,6 +30,7 @@ mod lists;
 mod lost_ids;
 mod lower_level;
 mod missed_strings;
+mod moves;
 mod notifications;
 mod orderly_stops;
 mod progress;

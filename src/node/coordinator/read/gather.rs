@@ -334,7 +334,9 @@ impl Coordinator {
             let mut error = self.unavailable(cx, running.partition, reads.quorum.needed(), &possible);
             if let RequestError::Unavailable { missing, reachable, .. } = &mut error {
                 // The error names the level that would have worked, but no level reads fallback nodes alone.
-                if reads.write_quorum.is_none() && missing.len() == cx.view.owner_count() {
+                if reads.write_quorum.is_none()
+                    && !cx.view.owners(running.partition).any(|owner| possible.contains(owner))
+                {
                     *reachable = 0;
                 }
                 let is_catching_up = |name: &str| reads.bootstrapping.nodes().any(|node| cx.view.name_of(node) == name);
