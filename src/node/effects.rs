@@ -137,7 +137,8 @@ impl Effects {
                 let joins = |body: &Body| body.is_write() || matches!(body, Body::ReplicateAck { .. });
                 match message {
                     Message::Data { message, .. } if message.partition == partition && joins(&message.body) => {
-                        let mut bodies = parts.extract_if(.., |part| part.0 == to).next().map(|it| it.2).unwrap_or_default();
+                        let mut bodies =
+                            parts.extract_if(.., |part| part.0 == to).next().map(|it| it.2).unwrap_or_default();
                         bodies.push(message.body);
                         parts.push((to, self.sends.len(), bodies));
                     }

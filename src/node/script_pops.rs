@@ -1,8 +1,8 @@
 //! Tells the driver of a script which data the script's bundle has taken, in case the bundle's verdict is lost.
 //!
 //! The driver knows the pops of a transaction, but a script computes its commands at the owner. That owner therefore stores a list
-//! of them under the bundle's operation ID, beside the stored replies, and sends it with the bundle's writes. If a transaction
-//! writes after a read, the owner stores its reply in the same way.
+//! of them under the bundle's operation ID, beside the stored replies, and sends it with the bundle's writes. The owner stores
+//! the reply to a transaction's list of commands in the same way.
 
 use serde::{Deserialize, Serialize};
 

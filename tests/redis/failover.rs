@@ -70,9 +70,10 @@ fn each_port_reports_its_mode_and_lists_each_key_once() {
     let mut masters = [1, 2, 3].map(|node| Resp::connect(&cluster.cluster_address(node)));
     let listed = masters.iter_mut().map(|master| master.line("KEYS listed:*").matches("listed:").count());
     assert_eq!(listed.sum::<usize>(), 30);
-    for (resp, mode) in [(&mut plain, "standalone"), (&mut masters[0], "cluster")] {
-        assert!(resp.line("INFO server").contains(&format!("redis_mode:{mode}")));
-        assert!(resp.line("HELLO").contains(&format!("mode, {mode}")));
+    // A cluster client may have kept the RESP port as its seed.
+    for resp in [&mut plain, &mut masters[0]] {
+        assert!(resp.line("INFO server").contains("redis_mode:cluster"));
+        assert!(resp.line("HELLO").contains("mode, cluster"));
     }
 }
 

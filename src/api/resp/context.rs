@@ -263,11 +263,6 @@ impl Server {
         self.cut_off.get(node, &self.options.consistency)
     }
 
-    /// Returns the mode that `INFO` and `HELLO` report. Without a cluster port, the RESP port also serves cluster clients.
-    pub(super) fn mode(&self, client: &Client) -> &'static str {
-        if self.settings.cluster_port_offset == 0 || client.is_on_cluster_port() { "cluster" } else { "standalone" }
-    }
-
     /// Returns the distance from the RESP port to the port that `client` uses. A `MOVED` names the same kind of port.
     pub(super) fn port_offset(&self, client: &Client) -> u16 {
         if client.is_on_cluster_port() { self.settings.cluster_port_offset } else { 0 }

@@ -90,6 +90,7 @@ pub(crate) async fn serve_both<A: Accept, B: Backend>(
     let mut connections = JoinSet::new();
     let (leave, stop) = watch::channel(false);
     let mut failure_check = tokio::time::interval(FAILURE_CHECK_INTERVAL);
+    let mut reports = tokio::time::interval(super::cluster::discovery::REPORT_INTERVAL);
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -100,6 +101,10 @@ pub(crate) async fn serve_both<A: Accept, B: Backend>(
                     tracing::warn!(connections = connections.len(), "the store has failed; closing all RESP connections");
                     leave.send_replace(true);
                 }
+                continue;
+            }
+            _ = reports.tick() => {
+                server.broker.discovery.report(server.node());
                 continue;
             }
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,

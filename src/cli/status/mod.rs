@@ -134,7 +134,7 @@ async fn wait(
                 // wait then ends only when no node has a backlog.
                 let has_writes = passed.is_ok_and(|is_passed| is_passed) || barrier.is_refused && cluster.is_in_sync();
                 // A node yields until it has caught up. If all owners yield, the next one to stop has no successor.
-                has_writes && cluster.catching_up().is_empty()
+                has_writes && (matches!(state, AwaitedState::Level) || cluster.catching_up().is_empty())
             }
         };
         if is_reached {

@@ -132,7 +132,9 @@ impl Handle {
         counters.insert(CERTIFICATE_DAYS.into(), shared.peers.certificate_days());
         counters.extend(shared.peers.certificate_validity().counters());
         counters.insert(CAUGHT_UP.into(), self.catching_up().is_none().into());
-        counters.insert(CATCHING_UP.into(), (!self.has_announced_catch_up()).into());
+        // A node that joins or leaves has not caught up before the change ends, and a stalled change must block no restart.
+        let is_catching_up = !self.has_announced_catch_up() && self.control().snapshot().record.is_stable();
+        counters.insert(CATCHING_UP.into(), is_catching_up.into());
         counters.insert(YIELDING.into(), self.view().yields(self.me()).into());
         counters.insert(SUSPECT_SECRETS.into(), self.access().suspect_secrets());
         counters.insert(DEFAULT_USER_OPEN.into(), self.is_default_user_open().into());

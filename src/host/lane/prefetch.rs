@@ -21,10 +21,10 @@ use crate::node::replica::Overlay;
 use crate::node::shard::Shard;
 use crate::storage::{Extent, Storage, StoreError};
 use crate::wire::levels::LevelBody;
-use crate::wire::together::Together;
 use crate::wire::message::Body;
 use crate::wire::serial::{SerialBody, Task};
 use crate::wire::shard_message::Message;
+use crate::wire::together::Together;
 use crate::wire::trace::TracedTicket;
 
 /// The most loads that one lane runs at once.

@@ -20,7 +20,7 @@ use crate::wire::shard_message::Message;
 /// The stream of large replies. Its queue limits how many large reads a lane admits.
 pub(super) const LARGE_CLASS: Class = Class::Transfer;
 
-/// Later writes may overtake a write above this size. Bundles build on each other, and their commands write no more than this.
+/// Later writes may overtake a write above this size. They never overtake a bundle's message, because they may rest on a part of it.
 const LARGE_WRITE_BYTES: usize = bundle::BYTES_MAX;
 
 /// The streams of one batch's messages.
@@ -32,7 +32,8 @@ pub(crate) struct Streams {
 impl Streams {
     pub fn of(sends: &[Outgoing]) -> Self {
         let writes = sends.iter().filter(|send| send.traffic == Traffic::Foreground && is_write(&send.message));
-        let large = writes.filter(|send| encoded_size(&send.message) > LARGE_WRITE_BYTES);
+        let large =
+            writes.filter(|send| send.message.body().is_some() && encoded_size(&send.message) > LARGE_WRITE_BYTES);
         let mut streams = Self { large_writes: large.map(|send| (send.to, send.message.partition())).collect_tree() };
         // A shared message takes the writes of its other partitions along, and their further writes must stay behind it.
         let mut known = 0;

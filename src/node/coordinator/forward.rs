@@ -39,12 +39,7 @@ pub(super) enum Affinity {
 
 impl Coordinator {
     /// Returns the node to which a client's request goes after those in `tried`, or `None` if this node coordinates it.
-    pub(super) fn route(
-        &self,
-        cx: &mut RequestContext,
-        running: &InFlightRequest,
-        tried: &NodeSet,
-    ) -> Option<NodeId> {
+    pub(super) fn route(&self, cx: &mut RequestContext, running: &InFlightRequest, tried: &NodeSet) -> Option<NodeId> {
         let me = cx.options.me;
         let place = cx.view.coordinators(running.partition).position(|owner| owner == me);
         let node = if let Some(lock_id) = running.lock_id() {

@@ -61,7 +61,7 @@ pub(super) struct Repair {
     parts_due: u16,
     pub last_stop: LastStop,
     /// The monotonic time at which a replica first caught up with a majority after an orderly stop, while an owner was down.
-    majority_at_us: Option<u64>,
+    majority_at_us: BTreeMap<Partition, u64>,
 }
 
 impl Repair {
@@ -87,7 +87,7 @@ impl Repair {
             part: 0,
             parts_due: ROUND_PARTS,
             last_stop: LastStop::Unclean,
-            majority_at_us: None,
+            majority_at_us: BTreeMap::new(),
         }
     }
 

@@ -25,7 +25,7 @@ const TRIMMED_AT_ONCE: u64 = 256;
 const REPAIRS_AT_ONCE: usize = 32;
 /// After an orderly stop, the remaining owners get this long to appear once a majority has answered. A node that has just
 /// started sees a member as down until it has reached it.
-const MINORITY_WAIT_US: u64 = 1_500_000;
+const MINORITY_WAIT_US: u64 = 5_000_000;
 
 /// Counts the owned partitions whose owners are all up, and in which this replica has caught up with each of them.
 fn count_caught_up(cx: &ShardContext) -> u64 {
@@ -155,7 +155,9 @@ impl Repair {
             && (others.is_empty() || others.iter().copied().filter(has_answered).count() > others.len() / 2);
         (self.last_stop == LastStop::Orderly || bug == InjectedBug::CrashesTrusted)
             && (is_majority || bug == InjectedBug::StopsTrustedAlone)
-            && cx.now.mono_us >= *self.majority_at_us.get_or_insert(cx.now.mono_us) + MINORITY_WAIT_US
+            // Another owner's vote may have shown that the disk is an old copy.
+            && !cx.serial.lacks_vote(partition)
+            && cx.now.mono_us >= *self.majority_at_us.entry(partition).or_insert(cx.now.mono_us) + MINORITY_WAIT_US
     }
 
     /// Drops the IDs that need no longer accompany a total, and the received ones that no retry can still use.

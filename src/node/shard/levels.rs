@@ -157,7 +157,9 @@ impl Shard {
                 });
             }
             LevelBody::Writes(batch) => return self.handle_writes(now, (from, partition), batch, overlay, out),
-            LevelBody::Together(together) => return self.handle_together(now, (from, partition), together, overlay, out),
+            LevelBody::Together(together) => {
+                return self.handle_together(now, (from, partition), together, overlay, out);
+            }
             LevelBody::Acknowledged(ack) => {
                 for ticket in ack.tickets() {
                     let unshared = &mut self.replica.unshared;

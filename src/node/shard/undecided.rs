@@ -206,9 +206,9 @@ impl Shard {
                 HeldInput::Message { from, epoch, .. }
                     if is_undecided || epoch != self.view.epoch() || self.fences.refuses(&self.view, from) => {}
                 HeldInput::Message { .. } if self.replica.is_replaying(held.partition) => {}
-                HeldInput::Message { from, bodies, .. } => {
-                    bodies.into_iter().try_for_each(|body| self.dispatch(now, from, held.partition, body, overlay, out))?
-                }
+                HeldInput::Message { from, bodies, .. } => bodies
+                    .into_iter()
+                    .try_for_each(|body| self.dispatch(now, from, held.partition, body, overlay, out))?,
                 HeldInput::Scan { ticket, scan } => {
                     let timeout_us = scan.timeout_us.saturating_sub(now.mono_us - held.since_us);
                     let own_read = if is_undecided && scan.majority { OwnRead::Never } else { OwnRead::AtOnce };

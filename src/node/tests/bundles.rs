@@ -237,6 +237,16 @@ fn a_script_waits_for_a_key_that_it_computes() {
 }
 
 #[test]
+fn a_script_does_not_wait_for_a_key_in_another_slot() {
+    let mut cluster = Cluster::new();
+    cluster.lock_firmly(5, "far").unwrap();
+    let ticket = cluster.send_script(vec![("far", append())]);
+    cluster.tick(50);
+    cluster.act(0, "far", Action::End(cluster.lock_id(5)), Op::Exists);
+    assert_eq!(cluster.verdict(ticket), Verdict::Declined(Decline::Unfit));
+}
+
+#[test]
 fn a_script_that_runs_out_of_time_gets_one_more_try() {
     for (stalls, value) in [(1, text("x")), (2, Reply::Value(None))] {
         let mut cluster = Cluster::new();
@@ -459,6 +469,14 @@ fn a_command_that_repeats_the_removal_of_a_lost_move_brings_the_copy() {
         let mut cluster = Cluster { repairs: false, ..Cluster::distant() };
         cluster.run(0, "k", add("job"));
         cluster.wait(1);
+        // The other owners also miss a write that fills a page of the log.
+        let large = cluster.request(
+            "{k}large",
+            Op::SetAdd { members: vec![vec![0; 200 << 10].into()] },
+            Consistency::default(),
+        );
+        cluster.submit(0, large, Terms::default());
+        cluster.queue.clear();
         let ticket = cluster.send_script(move_member("job"));
         cluster.copy_next_write();
         cluster.queue.clear();

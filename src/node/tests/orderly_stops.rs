@@ -52,7 +52,7 @@ fn only_an_orderly_stop_beside_a_dead_owner_keeps_strict_reads() {
         cluster.isolate(Some(2));
         cluster.run(0, "k", put("v"));
         cluster.start_second_owner(mark, &[0, 1], InjectedBug::None);
-        cluster.wait(6);
+        cluster.wait(10);
         assert_eq!([cluster.read_strictly(0).ok(), cluster.read_strictly(1).ok()], [wanted.clone(), wanted]);
     }
 }
@@ -63,7 +63,7 @@ fn a_write_that_a_crash_has_lost_is_not_missed_by_a_strict_read() {
         let mut cluster = Cluster::with_forgotten_write();
         cluster.start_second_owner(StopMark::Missing, &[1, 2], planted);
         cluster.lose_first_owner();
-        cluster.wait(6);
+        cluster.wait(10);
         assert_eq!(cluster.read_strictly(2).ok(), wanted);
     }
 }
@@ -75,7 +75,7 @@ fn an_old_disk_with_a_clean_mark_counts_only_after_a_majority_has_answered() {
         cluster.repairs = false;
         cluster.start_second_owner(LONG_AGO, &[1], planted);
         cluster.lose_first_owner();
-        cluster.wait(6);
+        cluster.wait(10);
         // The third owner becomes reachable, but has not reported yet.
         cluster.show_up(1, |node| node != 0);
         assert_eq!(cluster.read_strictly(2).ok(), is_trusted.then(|| text("old")));

@@ -4,10 +4,14 @@
 //! asks is often not the node that it uses, so every answer is reported to all members.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use crate::host::handle::Handle;
 use crate::wire::carriers::discovery;
 use crate::wire::relay::Question;
+
+/// The interval at which a node repeats its report.
+pub(in crate::api::resp) const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(in crate::api::resp) struct Discovery {
@@ -18,8 +22,12 @@ impl Discovery {
     /// Records that this node has named RESP ports to a client. `node` is `None` if the node is a mock.
     pub fn record_answer(&self, node: Option<Handle>) {
         self.is_used.store(true, Ordering::Relaxed);
-        if let Some(node) = node {
-            // The next answer repeats a report that a congested link has refused.
+        self.report(node);
+    }
+
+    /// Tells the other members what this node knows. A member forgets that when it restarts, and a congested link may refuse it.
+    pub fn report(&self, node: Option<Handle>) {
+        if let Some(node) = node.filter(|_| self.is_used()) {
             drop(node.broadcast(discovery::report()));
         }
     }

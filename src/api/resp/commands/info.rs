@@ -29,7 +29,6 @@ const SECTIONS: [&str; 8] =
 /// The RESP server's own figures, captured before the node's status is requested.
 struct ServerFigures {
     port: u16,
-    mode: &'static str,
     clients: usize,
     clients_max: usize,
     buffer_bytes: usize,
@@ -63,7 +62,6 @@ fn info(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let clients = server.clients();
     let own = ServerFigures {
         port: server.port + server.port_offset(&call.session.client),
-        mode: server.mode(&call.session.client),
         clients: clients.len(),
         clients_max: server.options.max_connections,
         buffer_bytes: server.memory.used(),
@@ -98,7 +96,7 @@ fn render_section(section: &str, own: &ServerFigures, status: &NodeStatus, keys:
     let title = match section {
         "server" => {
             line("redis_version", &REDIS_VERSION);
-            line("redis_mode", &own.mode);
+            line("redis_mode", &"cluster");
             line("tidewater_version", &status.version);
             line("tidewater_node", &status.name);
             line("tidewater_incarnation", &status.incarnation);

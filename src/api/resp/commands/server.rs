@@ -114,21 +114,16 @@ fn hello(call: &mut Call<'_>) -> Result<Plan, Refusal> {
             };
         }
     }
-    let (name, mode) = (name.cloned(), call.server.mode(&call.session.client));
+    let name = name.cloned();
     if let Some((user, password)) = credentials {
-        let finish = move |session: &mut Session| Ok(finish_hello(session, version, name, mode)?);
+        let finish = move |session: &mut Session| Ok(finish_hello(session, version, name)?);
         return access::log_in(call, user.clone(), password.clone(), Box::new(finish));
     }
-    finish_hello(call.session, version, name, mode).map(Plan::Now)
+    finish_hello(call.session, version, name).map(Plan::Now)
 }
 
 /// Applies the options of `HELLO` that follow the login, and builds the reply.
-fn finish_hello(
-    session: &mut Session,
-    version: Version,
-    name: Option<Bytes>,
-    mode: &'static str,
-) -> Result<Frame, Refusal> {
+fn finish_hello(session: &mut Session, version: Version, name: Option<Bytes>) -> Result<Frame, Refusal> {
     if !session.authenticated {
         return Err("NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH \
                     <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the \
@@ -145,7 +140,7 @@ fn finish_hello(
         ("version", Frame::text(REDIS_VERSION)),
         ("proto", Frame::Integer(if version == Version::Three { 3 } else { 2 })),
         ("id", Frame::Integer(session.client.id as i64)),
-        ("mode", Frame::text(mode)),
+        ("mode", Frame::text("cluster")),
         ("role", Frame::text("master")),
         ("modules", Frame::Array(Vec::new())),
     ]))

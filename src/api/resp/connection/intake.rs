@@ -260,7 +260,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         style.is_serial = unit.has_serial_requests();
         if unit.is_barrier {
             // `WAIT` must allow for writes to computed keys, which a policy may also have made serial.
-            style.is_serial |= style.slot.take().is_none();
+            style.is_serial |= style.slot.is_none();
+            style.may_leave_slot = true;
         }
         self.exclusive = unit.is_barrier;
         style.queue_bytes += unit.queued_bytes;

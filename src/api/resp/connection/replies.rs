@@ -126,12 +126,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             };
             self.queue_bytes -= style.queue_bytes;
             self.reply_bytes -= bytes;
+            let only_slot = style.slot.filter(|_| !style.may_leave_slot);
             if let Some((receipt, count)) = receipt {
                 if mutation {
                     // The receipt of a degraded read may hide a write with fewer acknowledgements.
                     let is_uncertain = count > 1 && receipt.is_degraded();
                     self.session.reached.note(if is_uncertain { receipt.owners().min(1) } else { receipt.acks.len() });
-                    self.recent_writes.note(style.slot.filter(|_| count == 1), &receipt);
+                    self.recent_writes.note(only_slot.filter(|_| count == 1), &receipt);
                     if style.is_serial {
                         self.recent_writes.note_serial();
                     }
@@ -140,16 +141,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.session.receipt = Some((receipt, count));
             }
             let offset = self.server.port_offset(&self.session.client);
-            let mut answer = answer.map_err(|error| redirect::replace_refusal(backend, style.slot, offset, error));
+            let mut answer = answer.map_err(|error| redirect::replace_refusal(backend, only_slot, offset, error));
             let is_unavailable = answer.as_ref().is_err_and(failover::is_unavailable);
             has_written |= mutation && !is_unavailable;
             let forbids_resend = answer.is_err() && self.pipeline.forbids_resend(ticket);
-            let fails_over =
-                is_unavailable && !has_written && !self.pipeline.has_written() && self.should_fail_over(backend);
+            let fails_over = is_unavailable
+                && !has_written
+                && !self.pipeline.has_written()
+                && self.should_fail_over(style.slot, backend);
             if is_unavailable && self.server.is_cut_off(backend) {
                 self.server.referrals.record(&self.session.client, style.slot, fails_over, backend.wall_ms());
-                // Some libraries send their whole pipeline to the node that a `MOVED` names.
-                let slot = style.slot.filter(|_| offset > 0 && !forbids_resend);
+                // Some libraries send their whole pipeline to the node that a `MOVED` names, which knows no watch or level.
+                let slot = style.slot.filter(|_| offset > 0 && !forbids_resend && self.has_default_session());
                 if let Some(moved) = slot.and_then(|slot| redirect::to_other_side(backend, slot, offset)) {
                     answer = Err(moved);
                 }
@@ -185,9 +188,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Returns true if the connection should be closed in place of the "unavailable" error that was just dequeued.
     ///
     /// No other command may be queued, because the client would not learn whether it was applied.
-    fn should_fail_over<B: Backend>(&self, backend: &B) -> bool {
-        self.server.broker.discovery.is_used()
-            && !self.session.client.is_on_cluster_port()
+    fn should_fail_over<B: Backend>(&self, slot: Option<u16>, backend: &B) -> bool {
+        // On the cluster port, a command with a slot gets `MOVED` instead.
+        let is_on_cluster_port = self.session.client.is_on_cluster_port();
+        let needs_closing = if is_on_cluster_port { slot.is_none() } else { self.server.broker.discovery.is_used() };
+        needs_closing
             && !self.server.settings.retry_prefixes
             && self.queue.is_empty()
             && self.overflow.is_none()

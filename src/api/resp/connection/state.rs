@@ -60,6 +60,8 @@ pub(super) struct ReplyStyle {
     pub queue_bytes: usize,
     /// The slot of the command's first key, once the command is planned.
     pub slot: Option<u16>,
+    /// True if the command may use keys outside that slot, as a script can.
+    pub may_leave_slot: bool,
     /// True if the command makes serial requests.
     pub is_serial: bool,
     /// True if the reply pairs the IDs of stream entries with their rows, and must be encoded as nested arrays.
@@ -70,7 +72,16 @@ pub(super) struct ReplyStyle {
 impl ReplyStyle {
     #[inline]
     pub(super) fn new(version: Version, silent: bool, queue_bytes: usize) -> Self {
-        Self { version, silent, queue_bytes, slot: None, is_serial: false, lists_entries: false, role: Role::Other }
+        Self {
+            version,
+            silent,
+            queue_bytes,
+            slot: None,
+            may_leave_slot: false,
+            is_serial: false,
+            lists_entries: false,
+            role: Role::Other,
+        }
     }
 }
 

@@ -89,15 +89,23 @@ fn in_doubt(what: &str, at: usize) -> RequestError {
     RequestError::Timeout { needed: 0, got: 0, missing, mutation: true }
 }
 
+/// Returns true for a write that removes or replaces data.
+pub(super) fn destroys(op: &Op) -> bool {
+    op.only_removes() || matches!(op, Op::Set { .. } | Op::HashSet { .. })
+}
+
 /// Returns true if the write `op` may destroy what one of the `earlier` requests has read. A read of a `dispensable` key may be
 /// repeated, and must then see no later write.
-fn hides_read<'a>(earlier: impl Iterator<Item = (&'a Key, &'a Op)>, (key, op): (&Key, &Op), dispensable: &[Key]) -> bool {
+fn hides_read<'a>(
+    earlier: impl Iterator<Item = (&'a Key, &'a Op)>,
+    (key, op): (&Key, &Op),
+    dispensable: &[Key],
+) -> bool {
     if op.is_read() {
         return false;
     }
-    let replaces = op.only_removes() || matches!(op, Op::Set { .. } | Op::HashSet { .. });
     let mut reads = earlier.filter(|(_, op)| op.is_read());
-    reads.any(|(read, _)| replaces || read == key && dispensable.binary_search(key).is_ok())
+    reads.any(|(read, _)| destroys(op) || read == key && dispensable.binary_search(key).is_ok())
 }
 
 /// Returns true if a bundle can run the request.
@@ -173,7 +181,9 @@ impl Runner {
     pub(super) fn is_one_bundle(&self, remaining: &Remaining, dispensable: &[Key]) -> bool {
         let count = remaining.steps.iter().rposition(|(_, step)| !step.is_keyless()).map_or(0, |last| last + 1);
         let steps = remaining.steps.iter().take(count);
-        let Some(requests) = steps.map(|(_, step)| self.bundled(step)).collect::<Option<Vec<_>>>() else { return false };
+        let Some(requests) = steps.map(|(_, step)| self.bundled(step)).collect::<Option<Vec<_>>>() else {
+            return false;
+        };
         requests.iter().enumerate().all(|(index, &(key, op))| {
             let is_repeatable = || op.is_read() || Decoded::new(op).operation(op).rerun() != Rerun::Irreversible;
             !hides_read(requests[..index].iter().copied(), (key, op), dispensable)

@@ -176,8 +176,13 @@ impl Runner {
         let mut remaining = Remaining::new(steps);
         let (booked, began_us) = (booking.and_then(Booking::redeem).filter(|_| !watches.is_empty()), mono_us());
         // The owner plans the commands itself if the driver cannot send them all as one bundle of requests.
-        let has_all_keys = || remaining.steps.iter().flat_map(|(_, step)| &step.keys).all(|key| locked_keys.contains(key));
-        let is_isolated = scope.is_none() && remaining.steps.len() <= ISOLATED_MAX && has_all_keys();
+        let is_isolated = scope.is_none()
+            && remaining.steps.len() <= ISOLATED_MAX
+            && remaining
+                .steps
+                .iter()
+                .flat_map(|(_, step)| &step.keys)
+                .all(|key| locked_keys.binary_search(key).is_ok());
         let mut listed = queued.filter(|_| is_isolated && !self.is_one_bundle(&remaining, &dispensable));
         if !locked_keys.is_empty() {
             let mut queued = None;

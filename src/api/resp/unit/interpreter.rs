@@ -8,10 +8,12 @@ use std::sync::{Arc, Mutex, Weak};
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
+use super::bundle::destroys;
 use super::one_step::CommandList;
 use super::script::{Invocation, not_allowed};
 use crate::api::backend::Backend;
 use crate::api::resp::cluster::node_info;
+use crate::api::resp::dispatch::Resolved;
 use crate::api::resp::keys::{paged_read, paged_removal};
 use crate::api::resp::lua::{self, Failure, Job, Pool};
 use crate::api::resp::plan::{Many, Part, Plan};
@@ -44,6 +46,8 @@ use crate::wire::unit::ScriptId;
 
 /// The longest time for which a script occupies a real lane. Nearly all reach their limit of instructions much sooner.
 const LANE_US_MAX: u64 = 50_000;
+/// The owner stores a transaction's larger reply only if a command has removed or replaced data after another has read some.
+const KEPT_BYTES_MAX: usize = 4 << 10;
 
 /// The reply to a script's bundle. It travels between nodes, and is encoded by position.
 #[derive(Default, Serialize, Deserialize)]
@@ -110,11 +114,47 @@ impl<B: Backend> LaneInterpreter<B> {
         Some(client)
     }
 
+    /// Runs a list of commands. Returns their replies, and true if those must outlast the loss of the verdict.
+    fn run_list(&self, run: &mut Run, arguments: &[Bytes], until_us: u64) -> Result<(Frame, bool), Halt> {
+        let CommandList { version, commands } = CommandList::decode(arguments).ok_or(Decline::Unfit)?;
+        let (mut replies, mut at_first_read) = (Vec::with_capacity(commands.len()), None);
+        for arguments in commands {
+            let command = parser::Command { arguments, oversize: None };
+            let resolved = dispatch::resolve(command, &run.invocation.session, &run.facts).or(Err(Decline::Unfit))?;
+            let reply = if matches!(resolved.name(), "eval" | "eval_ro") {
+                // A script's calls always get the replies of RESP2.
+                run.invocation.session.version = Version::Two;
+                let inputs = run.invocation.begin_listed(&resolved, run.server).or(Err(Decline::Unfit))?;
+                self.run_lua(run, inputs, until_us)?
+            } else {
+                (run.invocation.session.version, run.invocation.is_read_only) = (version, false);
+                run.command(&resolved).ok_or(Decline::Unfit)?
+            };
+            replies.push(reply);
+            at_first_read = at_first_read.or(resolved.is_read().then_some(run.destructions));
+        }
+        run.invocation.session.version = version;
+        let is_cheap = replies.len() > 1 && replies.iter().map(Frame::weight).sum::<usize>() <= KEPT_BYTES_MAX;
+        Ok((Frame::Array(replies), is_cheap || at_first_read.is_some_and(|count| count < run.destructions)))
+    }
+
     /// Runs a script with these values of `KEYS` and `ARGV`, and returns its reply.
-    fn run_lua(&self, run: &mut Run, (keys, arguments): (Vec<Bytes>, Vec<Bytes>)) -> Result<Frame, Halt> {
-        let (id, scripts, until_us) = (run.invocation.id, &run.server.scripts, mono_us().saturating_add(self.limit_us));
+    fn run_lua(
+        &self,
+        run: &mut Run,
+        (keys, arguments): (Vec<Bytes>, Vec<Bytes>),
+        until_us: u64,
+    ) -> Result<Frame, Halt> {
+        let (id, scripts) = (run.invocation.id, &run.server.scripts);
         let source = scripts.cache().get(&id).ok_or(Decline::NoSource)?;
-        let job = Job { id, source, keys, arguments, meter: Arc::new(scripts.brief_meter(until_us)), pool: self.pool.clone() };
+        let job = Job {
+            id,
+            source,
+            keys,
+            arguments,
+            meter: Arc::new(scripts.brief_meter(until_us)),
+            pool: self.pool.clone(),
+        };
         match lua::run(&job, |arguments| run.call(arguments)) {
             Ok(reply) => Ok(reply),
             Err(failure @ Failure::Raised(_)) => Ok(Frame::Error(scripts.describe(failure, id).text)),
@@ -157,19 +197,27 @@ impl<B: Backend> Interpreter for LaneInterpreter<B> {
             request,
             venue,
             additions: 0,
+            destructions: 0,
             result: ScriptResult::default(),
         };
+        let until_us = mono_us().saturating_add(self.limit_us);
         let ended = match venue {
-            Venue::Commands => run.commands(&inputs.1).ok_or(Decline::Unfit.into()),
-            _ => self.run_lua(&mut run, inputs).map(|reply| (reply, false)),
+            Venue::Commands => self.run_list(&mut run, &inputs.1, until_us),
+            _ => self.run_lua(&mut run, inputs, until_us).map(|reply| (reply, false)),
         };
         // No rollback could undo an entry of the `ACL LOG`, so the driver runs the script and records the refusal.
         if run.caller.has_unrecorded_refusal() {
             return Err(Decline::NotNow.into());
         }
         let ((reply, must_be_kept), mut encoded) = (ended?, lock(&self.reply_buffer));
-        reply.encode(if venue == Venue::Commands { run.invocation.session.version } else { Version::Three }, &mut encoded);
-        Ok(Output { reply: codec::encode(&ScriptResult { reply: encoded.split().freeze(), ..run.result }), must_be_kept })
+        reply.encode(
+            if venue == Venue::Commands { run.invocation.session.version } else { Version::Three },
+            &mut encoded,
+        );
+        Ok(Output {
+            reply: codec::encode(&ScriptResult { reply: encoded.split().freeze(), ..run.result }),
+            must_be_kept,
+        })
     }
 }
 
@@ -183,30 +231,19 @@ struct Run<'a> {
     caller: Caller,
     request: &'a mut dyn FnMut(Key, Op, Destination) -> Option<Response>,
     venue: Venue,
-    /// The number of requests that have stored data.
+    /// The number of requests that have stored data, and of those that have removed or replaced some.
     additions: usize,
+    destructions: usize,
     result: ScriptResult,
 }
 
 impl Run<'_> {
-    /// Runs a list of commands. Returns their replies, and true if one of them has changed data after another has read some.
-    fn commands(&mut self, arguments: &[Bytes]) -> Option<(Frame, bool)> {
-        let CommandList { version, commands } = CommandList::decode(arguments)?;
-        self.invocation.session.version = version;
-        let (mut replies, mut writes_at_read) = (Vec::with_capacity(commands.len()), None);
-        for arguments in commands {
-            // The driver has accepted each command, so a refusal here concerns only scripts.
-            let command = parser::Command { arguments, oversize: None };
-            let resolved = dispatch::resolve(command, &self.invocation.session, &self.facts).ok()?;
-            let (Task::Plan(plan) | Task::Blocking(_, plan), _) =
-                self.invocation.prepare(&resolved, self.server, &self.facts).ok()?
-            else {
-                return None;
-            };
-            replies.push(self.plan(namespace::moved(plan, self.invocation.namespace))?);
-            writes_at_read = writes_at_read.or(resolved.is_read().then_some(self.result.writes));
+    /// Runs one command of a list. The driver has accepted it, so a refusal here concerns only scripts.
+    fn command(&mut self, resolved: &Resolved) -> Option<Frame> {
+        match self.invocation.prepare(resolved, self.server, &self.facts).ok()?.0 {
+            Task::Plan(plan) | Task::Blocking(_, plan) => self.plan(namespace::moved(plan, self.invocation.namespace)),
+            _ => None,
         }
-        Some((Frame::Array(replies), writes_at_read.is_some_and(|writes| writes < self.result.writes)))
     }
 
     /// Runs one `redis.call`.
@@ -294,12 +331,13 @@ impl Run<'_> {
             Op::HashLength => quick_length(Collection::Fields),
             op => paged_removal::failing_early(op),
         };
-        let (is_addition, is_of_group) = (!op.only_removes(), is_group_op(&op));
+        let (is_addition, is_destructive, is_of_group) = (!op.only_removes(), destroys(&op), is_group_op(&op));
         let destination = if op.only_removes() { removals } else { Destination::Reply };
         let Response { result, receipt } = (self.request)(key, op, destination)?;
         if is_write && result.is_ok() && !receipt.unchanged {
             self.result.writes += 1;
             self.additions += usize::from(is_addition);
+            self.destructions += usize::from(is_destructive);
             self.result.filled.extend(filled);
         } else {
             self.result.reads += 1;

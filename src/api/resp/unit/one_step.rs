@@ -18,6 +18,7 @@ use crate::api::resp::guarantees::Guarantees;
 use crate::api::resp::plan::Plan;
 use crate::api::resp::protocol::frame::{Frame, Version};
 use crate::api::resp::protocol::outcome::{Answer, Applied, ErrorReply};
+use crate::api::resp::scripts::share_script;
 use crate::api::resp::session::{Server, Session};
 use crate::data::op::RequestError;
 use crate::ring::capability::Capability;
@@ -61,7 +62,7 @@ fn call_of(
     let mut keys = Vec::from_iter(commands.iter().flat_map(|(step, _)| &step.keys).cloned());
     let namespace = keys.first()?.namespace;
     let fits = |(step, resolved): &(&ReadyCommand, &Resolved)| {
-        matches!(step.work, Work::Plan(_) | Work::Timed(..) | Work::Isolated(..))
+        matches!(step.work, Work::Plan(_) | Work::Timed(..) | Work::Isolated(..) | Work::Script(_))
             && !step.keys.is_empty()
             && step.order == Order::Eventual
             && resolved.error_unless_serial().is_none()
@@ -71,22 +72,27 @@ fn call_of(
             && (step.terms.consistency, step.terms.timeout_us) == (first.terms.consistency, first.terms.timeout_us)
             && step.guarantees.own == first.guarantees.own
     };
-    let bytes = || commands.iter().flat_map(|(_, resolved)| resolved.arguments()).map(Bytes::len).sum::<usize>();
+    let bytes: usize = commands.iter().flat_map(|(_, resolved)| resolved.arguments()).map(Bytes::len).sum();
     let is_possible = backend.has(Capability::WholeBundles)
         && commands.len() <= COMMANDS_MAX
         && commands.iter().all(fits)
         && keys.iter().all(|key| key.namespace == namespace)
         && common_slot(&keys).is_some()
-        && bytes() <= CALL_BYTES_MAX;
-    is_possible.then(|| {
-        keys.sort_unstable();
-        keys.dedup();
-        let list = CommandList { version, commands: commands.iter().map(|(_, it)| it.arguments().to_vec()).collect() };
-        let mut call = Invocation::of(ScriptId::default(), (&[], &list.encode()), first.terms, session, server);
-        (call.declared, call.namespace) = (keys, namespace);
-        call.is_read_only = commands.iter().all(|(_, resolved)| resolved.is_read());
-        call
-    })
+        && bytes <= CALL_BYTES_MAX;
+    if !is_possible {
+        return None;
+    }
+    let arguments = commands.iter().map(|(step, resolved)| match &step.work {
+        Work::Script(script) => script.listed(resolved, server),
+        _ => Some(resolved.arguments().to_vec()),
+    });
+    let list = CommandList { version, commands: arguments.collect::<Option<_>>()? };
+    let mut call = Invocation::of(ScriptId::default(), (&[], &list.encode()), first.terms, session, server);
+    keys.sort_unstable();
+    keys.dedup();
+    (call.declared, call.namespace) = (keys, namespace);
+    call.is_read_only = commands.iter().all(|(_, resolved)| resolved.is_read());
+    Some(call)
 }
 
 impl ReadyCommand {
@@ -119,23 +125,33 @@ impl Runner {
         Some(reply.and_then(|mut replies| answer_of(replies.pop())))
     }
 
-    /// Runs all commands of a transaction that use keys, and leaves the others in `remaining`. Returns false if no command has run,
-    /// and fails if the cluster can run none.
-    pub(super) async fn run_listed(&mut self, remaining: &mut Remaining, queued: &Queued) -> Result<bool, ErrorReply> {
+    /// Returns the call that runs the commands of a transaction that use keys, and their common guarantees.
+    fn transaction_call(&self, remaining: &Remaining, queued: &Queued) -> Option<(Invocation, Guarantees)> {
         let keyed = remaining.steps.iter().filter(|(_, step)| !step.is_keyless());
         let commands = Vec::from_iter(keyed.map(|(at, step)| (step, &queued.commands[*at])));
         let session = Session::new(self.client.clone(), &self.server.options);
-        let Some(mut call) = call_of(&commands, queued.version, (&session, &self.server, &self.backend)) else {
-            return Ok(false);
-        };
+        let mut call = call_of(&commands, queued.version, (&session, &self.server, &self.backend))?;
         call.origin = Origin::Transaction;
-        let guarantees = commands[0].0.guarantees.clone();
+        Some((call, commands[0].0.guarantees.clone()))
+    }
+
+    /// Runs all commands of a transaction that use keys, and leaves the others in `remaining`. Returns false if no command has run,
+    /// and fails if the cluster can run none.
+    pub(super) async fn run_listed(&mut self, remaining: &mut Remaining, queued: &Queued) -> Result<bool, ErrorReply> {
+        let Some((mut call, guarantees)) = self.transaction_call(remaining, queued) else { return Ok(false) };
         let (replies, failure) = match self.run_at_owner(&mut call, &Bytes::new(), &guarantees).await {
             None => return Ok(false),
             Some(Ended::Replied(reply)) => (Some(reply), None),
             Some(Ended::Failed(error, _)) if error.applied == Applied::No => return Err(error),
             Some(Ended::Failed(error, reply)) => (reply, Some(error)),
         };
+        let scripts = remaining.steps.iter().filter_map(|(_, step)| match &step.work {
+            Work::Script(script) if failure.is_none() => script.new_source(),
+            _ => None,
+        });
+        for (id, source) in Vec::from_iter(scripts) {
+            share_script(id, source, &self.backend, call.terms).await;
+        }
         let is_known = replies.is_some();
         let mut replies = replies.map(replies_in).unwrap_or_default().into_iter();
         let is_write = |(at, step): &(usize, ReadyCommand)| !step.is_keyless() && !queued.commands[*at].is_read();

@@ -24,7 +24,7 @@ use crate::api::resp::scripts::Venue;
 use crate::api::resp::{lua, pubsub};
 use crate::data::consistency::{Consistency, Level, Receipt};
 use crate::data::id::OpId;
-use crate::data::op::{Key, Op, Reply, Request, RequestError};
+use crate::data::op::{Key, Op, Reply, Request, RequestError, Response};
 use crate::data::terms::Terms;
 use crate::host::clock::mono_us;
 use crate::node::script_pops::verdict_key;
@@ -78,8 +78,8 @@ impl Runner {
             }
             match self.send_script(invocation, source, terms, (venue, turn)).await {
                 Ok(ended) => return Some(ended),
-                // Single calls would hold the keys for so long that the next scripts would wait in vain too.
-                Err(Decline::Queued) if matches!(turn, Turn::Free { .. }) => is_queued = true,
+                // Single calls could stop halfway, and would hold the keys for so long that the next scripts would wait in vain too.
+                Err(Decline::Queued | Decline::NotNow) if matches!(turn, Turn::Free { .. }) => is_queued = true,
                 // The next command on other keys of the slot may well be short.
                 Err(Decline::Unfit) if is_script => {
                     let scripts = &self.server.scripts;
@@ -130,11 +130,12 @@ impl Runner {
             (invocation.keys, invocation.arguments) = (take(&mut call.keys), take(&mut call.arguments));
             let work = Work::Script { declared: invocation.declared.clone(), is_read_only, call: encoded };
             let (op_id, deadline_us) = (self.backend.op_id(), mono_us() + terms.timeout_us);
-            let (mut verdict, receipt) = self.send_bundle_as(|| op_id, turn, work, bundle_terms).await;
+            let (mut verdict, mut receipt) = self.send_bundle_as(|| op_id, turn, work, bundle_terms).await;
             if let (Err(error), Origin::Transaction, false) = (&verdict, origin, is_read_only)
-                && let Some(reply) = Box::pin(self.find_reply(key, op_id, terms)).await
+                && let Some((reply, proof)) = Box::pin(self.find_reply(key, op_id, terms)).await
             {
-                verdict = Ok(Verdict::Script { reply, failure: Some(error.clone()) });
+                let failure = proof.is_none().then(|| error.clone());
+                (verdict, receipt) = (Ok(Verdict::Script { reply, failure }), proof.unwrap_or(receipt));
             }
             let recover_pops = |runner: &Self| {
                 let (RequestOptions { consistency, timeout_us, .. }, op_id) = (terms, Some(op_id));
@@ -176,11 +177,23 @@ impl Runner {
         }
     }
 
-    /// Returns the reply that the owner of the bundle `op_id` has stored, if it has reached the owners that answer now.
-    async fn find_reply(&self, key: &Key, op_id: OpId, terms: RequestOptions) -> Option<Bytes> {
-        let consistency = Consistency { read: Level::Quorum, ..Consistency::default() };
-        let read = Request { consistency, timeout_us: terms.timeout_us / 4, ..Request::new(verdict_key(key, op_id), Op::Get) };
-        if let Ok(Reply::Value(reply)) = self.backend.submit(read, &Arc::default()).await.result { reply } else { None }
+    /// Returns the reply that the owner of the bundle `op_id` has stored, if it has reached the owners that answer now. Each of those
+    /// has the bundle's writes too, so the reply comes with their receipt if they meet the level.
+    async fn find_reply(&self, key: &Key, op_id: OpId, terms: RequestOptions) -> Option<(Bytes, Option<Receipt>)> {
+        let (consistency, timeout_us) =
+            (Consistency { read: Level::Quorum, ..Consistency::default() }, terms.timeout_us / 4);
+        let read = Request { consistency, timeout_us, ..Request::new(verdict_key(key, op_id), Op::Get) };
+        let Response { result, receipt } = self.backend.submit(read, &Arc::default()).await;
+        let Ok(Reply::Value(reply)) = result else { return None };
+        let (view, Consistency { write, durable, zones, .. }) = (self.backend.member()?.view(), terms.consistency);
+        let majority = view.owner_count() / 2 + 1;
+        let asks_only_count = durable.is_none() && zones <= 1 && view.phase().is_none();
+        let is_met = match write {
+            Level::Any | Level::Quorum => receipt.owners() >= majority,
+            Level::Count(count) => receipt.owners() >= count.into(),
+            _ => false,
+        };
+        Some((reply?, (asks_only_count && is_met && receipt.disagreed.is_empty()).then_some(receipt)))
     }
 
     /// Returns the options of a script's bundle, or `None` if the script needs something that no bundle offers.

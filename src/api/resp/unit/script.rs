@@ -146,6 +146,26 @@ impl Invocation {
         }
     }
 
+    /// Returns the arguments of an `EVAL` or `EVAL_RO` that equals `resolved`, the command of this call, if this node has the source.
+    pub fn listed(&self, resolved: &Resolved, server: &Server) -> Option<Vec<Bytes>> {
+        let source = self.source.clone().or_else(|| server.scripts.cache().get(&self.id))?;
+        let name = Bytes::from_static(if self.is_read_only { b"eval_ro" } else { b"eval" });
+        Some([name, source].into_iter().chain(resolved.arguments()[2..].iter().cloned()).collect())
+    }
+
+    /// Turns this call of a list of commands to the script of one of them. Returns its values of `KEYS` and `ARGV`.
+    pub fn begin_listed(&mut self, resolved: &Resolved, server: &Server) -> Result<(Vec<Bytes>, Vec<Bytes>), Refusal> {
+        let script = Self::new(resolved.name(), resolved.arguments(), self.terms, &self.session, server)?;
+        let declares_no_writes = script.source.as_deref().is_some_and(declares_no_writes);
+        (self.id, self.is_read_only) = (script.id, script.is_read_only || declares_no_writes);
+        Ok((script.keys, script.arguments))
+    }
+
+    /// Returns the script's source if this call has added it to this node's cache.
+    pub fn new_source(&self) -> Option<(ScriptId, Bytes)> {
+        self.source.clone().filter(|_| self.is_new).map(|source| (self.id, source))
+    }
+
     /// Builds the task of one `redis.call`, with the same checks as a command from the client.
     pub fn prepare(
         &mut self,

@@ -57,9 +57,9 @@ use crate::wire::peer_frame::{MessageBatch, PeerFrame};
 use crate::wire::proxy::ProxyMessage;
 use crate::wire::relay::{Audience, Publication, Question, RelayMessage, Topic, WakeUp};
 use crate::wire::row_digests::{RowDigests, SyncPage};
+use crate::wire::together::Together;
 use crate::wire::unit::{Action, Claim, Envelope, LockId, Place};
 use crate::wire::users::{UsersMessage, UsersReply, UsersRequest};
-use crate::wire::together::Together;
 use crate::wire::write_batch::{EncodedDelta, WriteBatch};
 use crate::wire::zone::ZoneBody;
 

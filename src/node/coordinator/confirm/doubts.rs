@@ -27,7 +27,10 @@ impl InFlightRequest {
     #[inline]
     pub(in crate::node::coordinator) fn may_doubt_copy(&self, cx: &RequestContext) -> bool {
         let is_addition = self.is_ordered_write(cx) && !self.needs.has_pre_read() && !self.needs.replaces();
-        is_addition && self.request.fresh && cx.view.is_owner(self.partition, cx.options.me) && cx.view.owner_count() > 1
+        is_addition
+            && self.request.fresh
+            && cx.view.is_owner(self.partition, cx.options.me)
+            && cx.view.owner_count() > 1
     }
 }
 

@@ -47,7 +47,7 @@ pub(crate) enum Destination {
 /// A script that has run to its end.
 pub(crate) struct Output {
     pub reply: Bytes,
-    /// True if the reply may be the only copy of data that a later command has removed or replaced.
+    /// True if a driver that gets no verdict must be able to look the reply up.
     pub must_be_kept: bool,
 }
 
@@ -197,7 +197,7 @@ impl Coordinator {
             return self.decline(cx, running, Decline::NotNow);
         }
         // The driver sends the commands of a declined bundle one by one, so a queued transaction must first get its keys.
-        let Some(mut running) = self.pass_bundle_keys(cx, running)? else { return Ok(()) };
+        let Some(running) = self.pass_bundle_keys(cx, running)? else { return Ok(()) };
         if running.cancelled {
             return self.finish(cx, running, Err(RequestError::given_up()));
         } else if running.lease.has_ended(cx) {
@@ -210,7 +210,9 @@ impl Coordinator {
             && running.undecided.is_none()
             && running.bounded.is_none()
             && cx.replica.shortcuts.allows(Shortcut::UnitCall);
-        let Confirmation::Given(confirmed) = &running.confirmation else { return self.decline(cx, running, Decline::NotNow) };
+        let Confirmation::Given(confirmed) = &running.confirmation else {
+            return self.decline(cx, running, Decline::NotNow);
+        };
         self.send_overdue_bundles(cx, &running, confirmed.contexts())?;
         match if may_run { self.try_bundle(cx, &running)? } else { Err(Halt::Declined(Decline::NotNow)) } {
             Ok(ran) => self.settle_bundle(cx, running, ran),
@@ -235,7 +237,9 @@ impl Coordinator {
             }
             Halt::Busy if may_wait => self.delay(cx, running, POLL_MS),
             // The node may have stalled. A script that is slow by itself runs out of time again.
-            Halt::OutOfTime if !std::mem::replace(&mut running.unit.was_out_of_time, true) => self.delay(cx, running, 1),
+            Halt::OutOfTime if !std::mem::replace(&mut running.unit.was_out_of_time, true) => {
+                self.delay(cx, running, 1)
+            }
             Halt::OutOfTime => return self.decline(cx, running, Decline::Unfit),
             Halt::Held(_) | Halt::Busy => return self.decline(cx, running, Decline::NotNow),
             Halt::Declined(reason) => return self.decline(cx, running, reason),
@@ -278,7 +282,9 @@ impl Coordinator {
         } else {
             running.stage = Stage::Settling;
             let (open, sent_us) = (writes.len(), cx.now.mono_us);
-            self.bundles.settling.insert(bundle, Settling { running, reply, open, last, sent_us, has_write_receipt: false });
+            self.bundles
+                .settling
+                .insert(bundle, Settling { running, reply, open, last, sent_us, has_write_receipt: false });
         }
         for (index, mut write) in writes {
             write.running.unit.part = Part::Replicating { bundle, index };

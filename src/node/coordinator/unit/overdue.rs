@@ -1,7 +1,7 @@
 //! Sends an owner the bundles that it has missed, before a later write can give it a part of one.
 //!
 //! For example, n1 moves a job while its links are cut. Once they are back, a pop finds the queue empty and repeats the removal
-//! (`confirm::unshared`). Only the disk of n1 would then have the job. A page of the log, which keeps the move whole, therefore
+//! (`confirm::unshared`). Only the disk of n1 would then have the job. The log, whose pages keep the move whole, therefore
 //! goes ahead of that pop.
 
 use std::collections::BTreeMap;
@@ -12,10 +12,8 @@ use crate::data::id::{Dot, NodeId, Partition};
 use crate::node::coordinator::request::InFlightRequest;
 use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::storage::StoreError;
-use crate::wire::message::Body;
-
-/// The page may be this many times as large as one of anti-entropy. It must reach all bundles that were in flight at a cut.
-const PAGES: usize = 4;
+use crate::wire::codec;
+use crate::wire::message::{Body, LogRow};
 
 /// The bundles that no other owner is known to have. Each map has at most one entry for each partition or each of its owners.
 #[derive(Default)]
@@ -52,27 +50,45 @@ impl Coordinator {
             let waiting = self.bundles.last_sent_before(partition, since_us);
             let Overdue { failed, sent_us } = &mut self.bundles.overdue;
             let seen = &cx.replica.state(cx.overlay, partition)?.seen;
-            let is_lacking = |last: &Dot| {
-                theirs.missing(seen).any(|dots| dots.incarnation == last.incarnation && dots.first <= last.counter)
-            };
-            if failed.get(&partition).is_some_and(|last| !is_lacking(last)) {
+            if failed.get(&partition).is_some_and(|last| !lacks_up_to(theirs, seen, *last)) {
                 failed.remove(&partition);
             }
-            if !failed.contains_key(&partition) && !waiting.as_ref().is_some_and(is_lacking)
-                || sent_us.get(&(partition, node)).is_some_and(|at_us| *at_us > since_us)
-            {
-                continue;
-            }
+            let last = waiting.filter(|last| lacks_up_to(theirs, seen, *last)).max(failed.get(&partition).copied());
+            let is_due = sent_us.get(&(partition, node)).is_none_or(|at_us| *at_us <= since_us);
+            let Some(last) = last.filter(|_| is_due) else { continue };
             sent_us.retain(|(_, owner), _| cx.view.is_up(*owner));
             sent_us.insert((partition, node), now_us);
-            let (bytes_max, whole_max) = (PAGES * cx.options.page_bytes, cx.options.message_bytes_max / 2);
-            let page = cx.replica.log_page(cx.overlay, partition, theirs, bytes_max.min(whole_max), whole_max)?;
-            if !page.trimmed && !page.entries.is_empty() {
+            let entries = log_up_to(cx, partition, theirs.clone(), last)?;
+            if !entries.is_empty() {
                 let (ticket, key) = (Some(self.ticket()), running.request.key.clone());
-                let body = Body::Repair { ticket, key, rows: Vec::new(), entries: page.entries, note: None, sync: false };
+                let body = Body::Repair { ticket, key, rows: Vec::new(), entries, note: None, sync: false };
                 self.send(cx, node, partition, body);
             }
         }
         Ok(())
     }
+}
+
+/// Returns true if `theirs` lacks a dot of `seen` that is `last`, or an earlier one of its incarnation.
+fn lacks_up_to(theirs: &Context, seen: &Context, last: Dot) -> bool {
+    theirs.missing(seen).any(|dots| dots.incarnation == last.incarnation && dots.first <= last.counter)
+}
+
+/// Returns the pages of the log that bring an owner with the context `have` up to `last`, as far as half a message holds them.
+fn log_up_to(
+    cx: &mut RequestContext,
+    partition: Partition,
+    mut have: Context,
+    last: Dot,
+) -> Result<Vec<LogRow>, StoreError> {
+    let (mut entries, mut bytes_left) = (Vec::new(), cx.options.message_bytes_max / 2);
+    while lacks_up_to(&have, &cx.replica.state(cx.overlay, partition)?.seen, last) {
+        let page = cx.replica.log_page(cx.overlay, partition, &have, cx.options.page_bytes, bytes_left)?;
+        let is_usable = !page.trimmed && !page.entries.is_empty();
+        let Some(left) = bytes_left.checked_sub(codec::encoded_len(&page.entries)).filter(|_| is_usable) else { break };
+        page.entries.iter().for_each(|entry| _ = have.insert(entry.dot));
+        entries.extend(page.entries);
+        bytes_left = left;
+    }
+    Ok(entries)
 }

@@ -187,7 +187,8 @@ impl Trial<'_> {
         destination: Destination,
     ) -> Result<Response, Stop> {
         let policy = |key: &Key| cx.view.policy_of(key).map(|policy| policy.prefix.clone());
-        if policy(&key) != declared.first().and_then(policy) {
+        // The bundle would wait under a held key's name, so the slot is checked first.
+        if !self.is_in_slot(&key) || policy(&key) != declared.first().and_then(policy) {
             return Err(UNFIT);
         }
         // The bundle has already passed the locks of its declared keys, which its own unit may hold.
@@ -196,6 +197,10 @@ impl Trial<'_> {
         }
         let op_id = self.bundle.request.op_id.filter(|_| !op.is_read()).map(|id| id.of_command(self.commands));
         self.run_request(cx, key, op, op_id, destination)
+    }
+
+    fn is_in_slot(&self, key: &Key) -> bool {
+        slot(&key.bytes) == slot(&self.bundle.request.key.bytes)
     }
 
     fn run_request(
@@ -210,7 +215,7 @@ impl Trial<'_> {
         // The owners store the reply to a pop, so that the driver can put its elements back. The pop in a move has a copy instead.
         let remember = destination == Destination::Reply && is_pop(&op);
         if index >= COMMANDS_MAX
-            || slot(&key.bytes) != slot(&bundle.request.key.bytes)
+            || !self.is_in_slot(&key)
             || cx.view.is_serial(&key)
             || bundle.needs.is_read() && !op.is_read()
         {

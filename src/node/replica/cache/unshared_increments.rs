@@ -19,7 +19,6 @@ use crate::node::io::Traffic;
 use crate::wire::increments::{Increments, TalliedIncrement};
 use crate::wire::levels::LevelBody;
 use crate::wire::message::{Body, Rows, Ticket};
-use crate::wire::shard_message::Message;
 use crate::wire::write_batch::Write;
 
 /// A partition's list takes no further increment at this encoded size. The oldest stay, because a network partition loses the
@@ -268,6 +267,7 @@ mod tests {
     use crate::node::effects::Effects;
     use crate::wire::message::{PeerMessage, Role};
     use crate::wire::peer_frame::{MessageBatch, PeerFrame};
+    use crate::wire::shard_message::Message;
     use crate::wire::write_batch::EncodedDelta;
 
     const P: Partition = Partition(0);

@@ -3,6 +3,7 @@
 
 mod cluster;
 mod exact;
+mod one_step;
 mod pipelines;
 mod pops;
 mod races;
