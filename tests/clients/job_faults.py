@@ -26,12 +26,13 @@ from queues import BULLMQ_QUEUES, Application, wait_until
 from relay import job_numbers, relay
 
 QUEUES = {"celery": "celery", "sidekiq": "queue:default"}
-QUEUES |= {library: f"{prefix}wait" for library, prefix in BULLMQ_QUEUES.items()}
+BULLMQ_PREFIXES = BULLMQ_QUEUES | {"bullmq-prioritized": BULLMQ_QUEUES["bullmq-tagged"]}
+QUEUES |= {library: f"{prefix}wait" for library, prefix in BULLMQ_PREFIXES.items()}
 MODES = ["default", "serial"]
 NODES = 5
 CUT_SECONDS = 10
 # These limit the workers to 150 jobs a second, so that a fast machine cannot finish the jobs between two faults.
-JOB_SECONDS = {"celery": 0.04, "sidekiq": 0.2, "bullmq": 0.02, "bullmq-tagged": 0.02}
+JOB_SECONDS = {"celery": 0.04, "sidekiq": 0.2} | dict.fromkeys(BULLMQ_PREFIXES, 0.02)
 # The producer stays up to this many jobs ahead, so that the faults hit pushes, pops and waiting jobs.
 BACKLOG = 1500
 # The queue must stay empty for this long at the end, because a node may still have a popped job to put back.
@@ -146,11 +147,11 @@ class BullMQRun(Run):
     """BullMQ keeps a job in the store until it has run, so no pop or worker excuses a missing one."""
 
     def key(self, name: str) -> str:
-        return BULLMQ_QUEUES[self.app.name] + name
+        return BULLMQ_PREFIXES[self.app.name] + name
 
     def is_drained(self) -> bool:
-        """The workers take up to 90 s to move an abandoned job from `active` back to `wait`."""
-        if any(self.read("LRANGE", self.key(name), "0", "0") for name in ("wait", "active")):
+        """The workers take up to 90 s to move an abandoned job from `active` back to `wait` or `prioritized`."""
+        if self.read("EXISTS", *map(self.key, ("wait", "prioritized", "active"))):
             self.busy_at = time.monotonic()
         return time.monotonic() - self.busy_at > QUIET_SECONDS
 
@@ -183,8 +184,8 @@ def check(program: Path, library: str, mode: str, jobs: int, folder: Path) -> li
     with contextlib.ExitStack() as stack:
         cluster = stack.enter_context(servers.tidewater_cluster(program, NODES, "--allow-faults"))
         if mode == "serial":
-            cluster.cli("policy", "add", "--serial", "--prefix", BULLMQ_QUEUES.get(library, QUEUES[library]))
-        run_type = BullMQRun if library in BULLMQ_QUEUES else Run
+            cluster.cli("policy", "add", "--serial", "--prefix", BULLMQ_PREFIXES.get(library, QUEUES[library]))
+        run_type = BullMQRun if library in BULLMQ_PREFIXES else Run
         run = run_type(cluster, Application(library, folder, JOB_SECONDS[library]), jobs, stack)
         stack.callback(run.save_evidence)
         result = run.execute()

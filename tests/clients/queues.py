@@ -53,6 +53,7 @@ LIBRARIES = {
     "docket": python_library("docket", "docket worker --url {url} --tasks docket_app:TASKS"),
     "bullmq": bullmq(),
     "bullmq-tagged": bullmq("--prefix", "{bull}"),
+    "bullmq-prioritized": bullmq("--prefix", "{bull}", "--prioritized"),
     "sidekiq": Library(["ruby", SIDEKIQ], ["sidekiq", "--require", SIDEKIQ]),
     "laravel": Library(["php", LARAVEL], ["php", LARAVEL, "work"]),
 }
@@ -117,10 +118,10 @@ class Application:
         self.processes.append(process)
         return process
 
-    def worker(self, port: int) -> subprocess.Popen[str]:
+    def worker(self, port: int, *options: str) -> subprocess.Popen[str]:
         number, url = str(len(self.processes)), servers.url(port)
         command = [word.replace("{number}", number).replace("{url}", url) for word in self.library.worker]
-        return self.start(command, port, is_client=False)
+        return self.start([*command, *options], port, is_client=False)
 
     def producer(self, port: int) -> Callable[[str], bool]:
         """Returns a function that enqueues a job, and returns whether the library reported success."""

@@ -1,4 +1,5 @@
-// A BullMQ application. `../queues.py` describes its protocol. The option `--prefix` replaces BullMQ's default prefix.
+// A BullMQ application. `../queues.py` describes its protocol. The option `--prefix` replaces BullMQ's default prefix,
+// `--prioritized` gives every job a priority, and `--concurrency` sets the number of jobs that a worker runs at once.
 
 import console from "node:console";
 import { appendFileSync, readFileSync } from "node:fs";
@@ -11,11 +12,16 @@ import { parseArgs } from "node:util";
 import { FlowProducer, Queue, QueueEvents, Worker } from "bullmq";
 
 const QUEUE = "jobs";
+const PRIORITIES = 5;
 const WAIT_MS = 60_000;
 const { REDIS_URL, JOB_LOG, JOB_SECONDS } = process.env;
-const { values, positionals } = parseArgs({ options: { prefix: { type: "string" } }, allowPositionals: true });
+const { values, positionals } = parseArgs({
+  options: { prefix: { type: "string" }, prioritized: { type: "boolean" }, concurrency: { type: "string" } },
+  allowPositionals: true,
+});
+const { prioritized, concurrency = "1", ...naming } = values;
 const address = new URL(REDIS_URL);
-const options = { connection: { host: address.hostname, port: Number(address.port) }, ...values };
+const options = { connection: { host: address.hostname, port: Number(address.port) }, ...naming };
 
 async function perform(job) {
   if (job.name === "square") return job.data.number ** 2;
@@ -28,15 +34,18 @@ async function perform(job) {
 }
 
 function work() {
-  const worker = new Worker(QUEUE, perform, options).on("error", console.error);
+  const worker = new Worker(QUEUE, perform, { ...options, concurrency: Number(concurrency) });
+  worker.on("error", console.error);
   process.once("SIGTERM", () => worker.close().then(() => process.exit()));
 }
 
 async function produce() {
   const queue = new Queue(QUEUE, options).on("error", console.error);
+  let added = 0;
   for await (const name of createInterface({ input: process.stdin })) {
+    const priority = prioritized ? { priority: 1 + (added++ % PRIORITIES) } : {};
     try {
-      await queue.add(name, {}, { flaky: { attempts: 2 }, delayed: { delay: 1000 } }[name]);
+      await queue.add(name, {}, { ...priority, ...{ flaky: { attempts: 2 }, delayed: { delay: 1000 } }[name] });
       console.log("ok");
     } catch (error) {
       console.error(error);
