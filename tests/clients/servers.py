@@ -8,6 +8,7 @@ import socket
 import subprocess
 import tempfile
 import time
+import urllib.request
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -79,6 +80,15 @@ class Cluster:
         environment = {"TIDEWATER_CONNECT": ",".join(f"{HOST}:{port}" for port in self.ports)}
         command = [self.program, *arguments]
         return subprocess.check_output(command, cwd=self.folder, env=environment, text=True, timeout=START_SECONDS)
+
+    def total(self, metric: str) -> int:
+        """Returns the sum of a metric over all nodes."""
+        opener, total = urllib.request.build_opener(urllib.request.ProxyHandler({})), 0
+        for port in self.ports:
+            with opener.open(f"http://{HOST}:{port + len(self.ports)}/metrics", timeout=START_SECONDS) as page:
+                values = dict(line.rsplit(" ", 1) for line in page.read().decode().splitlines() if line)
+            total += int(values[f"tidewater_{metric}"])
+        return total
 
     def logs(self) -> Iterator[Path]:
         return self.folder.glob("tidewater-data/*/*.log")
