@@ -19,6 +19,7 @@
 //!  pubsub       publish/subscribe
 //!  notifications  keyspace events
 //!  units        transactions and scripts; unit_options has every option with every command
+//!  exact        the replies of one Redis, in races and after a fault, and the forwards of a write
 //!  serial       serial commands, transactions and scripts; policies
 //!  sessions     session tokens and bounded staleness
 //!  replies      replies that say what happened: scripts' errors, refused watches, reused IDs, pops in doubt
@@ -44,6 +45,7 @@ mod collections;
 mod copy;
 mod databases;
 mod dump;
+mod exact;
 mod failover;
 mod harness;
 mod inspection;
