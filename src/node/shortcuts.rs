@@ -42,8 +42,17 @@ impl Shortcuts {
     pub fn allows(&mut self, shortcut: Shortcut) -> bool {
         let Some(seed) = self.seed else { return true };
         self.draws = self.draws.wrapping_add(1);
-        mix64(self.draws) % 16 >= DECLINE_RATES[mix64(seed ^ shortcut as u64) as usize % DECLINE_RATES.len()]
+        mix64(self.draws) % 16 >= decline_rate(seed, shortcut)
     }
+
+    /// Returns true if the shards of this `seed` decline bundles that a real node would run. Their units then take several steps.
+    pub fn declines_bundles(seed: u64) -> bool {
+        [Shortcut::Round, Shortcut::UnitCall].into_iter().any(|shortcut| decline_rate(seed, shortcut) > 0)
+    }
+}
+
+fn decline_rate(seed: u64, shortcut: Shortcut) -> u64 {
+    DECLINE_RATES[mix64(seed ^ shortcut as u64) as usize % DECLINE_RATES.len()]
 }
 
 #[cfg(test)]

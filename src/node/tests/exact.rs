@@ -3,7 +3,7 @@
 use super::*;
 use crate::data::decimal::Decimal;
 use crate::data::hyperloglog::{Sketch, SketchOp};
-use crate::data::op::DeadlineCondition;
+use crate::data::op::{DeadlineCondition, Outcome};
 use crate::data::sorted::{ScoreRule, SortedOp};
 
 fn increment(field: Option<&'static str>) -> Op {
@@ -154,5 +154,36 @@ fn a_write_that_a_later_one_overtakes_keeps_its_place() {
             };
             assert_eq!(outcome(Envelope::is_write), outcome(|_| false), "{pair:?} after {history} writes");
         }
+    }
+}
+
+#[test]
+fn a_retry_does_not_deny_a_persist_that_an_unheard_owner_has_run() {
+    for addition in additions() {
+        let mut cluster = Cluster::new();
+        cluster.run(0, "k", addition.clone());
+        cluster.run(0, "k", expire_in(&cluster, 200));
+        cluster.cut.extend([(0, 1), (0, 2)]);
+        let persist = Op::SetDeadline { at_ms: None, condition: DeadlineCondition::Some };
+        let request = cluster.request("k", persist, Consistency::default());
+        let result = cluster.call(1, request, Terms::default()).0.result;
+        assert!(result.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown), "{addition:?}: {result:?}");
+        cluster.heal();
+        cluster.each_owner_answers(&Op::Exists, &Reply::Bool(true));
+    }
+}
+
+#[test]
+fn an_addition_does_not_start_a_key_anew_whose_extension_its_owner_has_missed() {
+    for addition in additions() {
+        let mut cluster = Cluster { repairs: false, ..Cluster::new().with_rivals(&[1]) };
+        cluster.run(0, "k", addition.clone());
+        cluster.run(0, "k", expire_in(&cluster, 5_000));
+        cluster.wait(4);
+        cluster.cut.insert((1, 0));
+        cluster.run(1, "k", expire_in(&cluster, 3_600_000));
+        cluster.cut.clear();
+        cluster.wait(2);
+        assert_ne!(cluster.run(0, "k", addition.clone()), Reply::Integer(1), "{addition:?}");
     }
 }

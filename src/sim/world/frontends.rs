@@ -9,7 +9,7 @@ use super::events::Event;
 use super::{SLACK_US, World};
 use crate::data::clock::Now;
 use crate::data::id::OpId;
-use crate::data::op::{Key, Request, RequestError};
+use crate::data::op::{Key, Op, Request, RequestError};
 use crate::data::terms::Terms;
 use crate::node::coordinator::unit::bundle::Interpreter;
 use crate::node::effects::ClientReply;
@@ -17,6 +17,7 @@ use crate::node::event::{ClientRequest, Event as Input};
 use crate::node::flush::barrier::Barrier;
 use crate::node::health::HealthBoard;
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::shortcuts::Shortcuts;
 use crate::ring::view::View;
 use crate::sim::check::units::Isolation;
 use crate::sim::history::{Call, End};
@@ -109,11 +110,16 @@ impl World {
         self.faults_between(from_us, to_us).is_some_and(|faults| faults.is_empty())
     }
 
-    /// Like [`Self::is_healthy_between`], but allows one kill, restart, pause or cut.
+    /// Like [`Self::is_healthy_between`], but allows one kill, restart, pause or cut. A bundle that is declined for no reason is a fault too.
     pub(crate) fn has_one_outage_at_most(&self, from_us: u64, to_us: u64) -> bool {
         use Kind::{Cut, CutOneWay, Isolate, Kill, Pause, Restart, Split};
         let faults = self.faults_between(from_us, to_us);
-        matches!(faults.as_deref(), Some([] | [Kill | Restart | Pause | Cut | CutOneWay | Isolate | Split]))
+        match faults.as_deref() {
+            Some([Kill | Restart | Pause | Cut | CutOneWay | Isolate | Split]) => {
+                !Shortcuts::declines_bundles(self.shortcut_seed)
+            }
+            faults => faults == Some(&[]),
+        }
     }
 
     /// Returns the planned faults that disturb this time, or `None` if something else does too.
@@ -169,7 +175,11 @@ impl World {
     }
 
     /// Records an attempt of a write. `index` is its position among the commands of the request with this `ticket`.
-    fn note_frontend_write(&mut self, (ticket, index): (u64, usize), write: Call) {
+    fn note_frontend_write(&mut self, (ticket, index): (u64, usize), mut write: Call) {
+        // No frontend reports that it has given a pop up.
+        if matches!(write.op(), Op::SetPick { .. }) {
+            write.end = End::Unknown;
+        }
         let Some(op_id) = write.request.op_id.filter(|_| !write.op().is_read()) else { return };
         self.ghost.ledger.sent_us.insert(op_id, write.begun_us);
         self.frontends.written.insert(write.request.key.clone());
@@ -250,6 +260,10 @@ impl World {
             let Some(write) = self.frontends.writes.get_mut(&op_id).filter(|_| is_acknowledged) else { continue };
             let receipt = &reply.response.receipt;
             (write.end, write.ended_us, write.receipt) = (End::Acked, self.now_us, Some(receipt.clone()));
+            // The checkers must know which members a pop has returned.
+            if verdict.is_none() && matches!(write.op(), Op::SetPick { .. }) {
+                write.reply = reply.response.result.clone().ok();
+            }
             let is_serial = reply.proof.as_ref().is_some_and(|proof| proof.position.is_some());
             self.levels.serial_writes.extend((is_serial && !receipt.unchanged).then_some(op_id));
         }

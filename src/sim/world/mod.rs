@@ -53,12 +53,14 @@ use crate::node::event::{Event as Input, News};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::last_stop::StopMark;
 use crate::node::scheduler::Budget;
+use crate::node::shortcuts::Shortcuts;
 use crate::ring::capability::Capability;
 use crate::ring::circle::Fallbacks;
 use crate::ring::lanes::LaneMap;
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::{FIRST_VERSION, LATEST_VERSION, OUTCOMES_VERSION, RECORD_VERSION, Record};
 use crate::ring::view::View;
+use crate::sim::plan::exact::WHOLE;
 use crate::storage::Storage;
 use crate::wire::codec;
 use crate::wire::message::Ticket;
@@ -218,6 +220,10 @@ impl World {
         let mut chaos = random.fork("chaos");
         let mut identity = random.fork("identity");
         let mut drifts = random.fork("drifts");
+        // A unit whose bundle is declined on purpose would meet two faults.
+        let (mut shortcuts, needs_bundles) = (random.fork("shortcuts"), plan.kinds.contains(&WHOLE));
+        let mut seeds = std::iter::repeat_with(|| shortcuts.draw());
+        let shortcut_seed = seeds.find(|seed| !(needs_bundles && Shortcuts::declines_bundles(*seed))).unwrap_or(0);
         let first = if has_moves { operator::first_layout(&plan, &mut random.fork("first")) } else { layout(&plan) };
         let first = first_record(first, &plan, has_moves, &mut random.fork("version"));
         let base = View::of_record(&first);
@@ -302,7 +308,7 @@ impl World {
             chaos,
             load: random.fork("load"),
             lanes: random.fork("lanes"),
-            shortcut_seed: random.fork("shortcuts").draw(),
+            shortcut_seed,
             scans: Scans::new(random.fork("scans")),
             frontends: Default::default(),
             checks: Checks::All,

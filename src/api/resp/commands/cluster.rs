@@ -219,13 +219,14 @@ fn shards(facts: &dyn NodeInfo, SlotMap { ranges, up }: SlotMap) -> Frame {
 }
 
 /// Builds the `CLUSTER NODES` reply, which lists every node as a master. The `fail` flags show which members this node
-/// considers down. If `trusts_map` is set, a member that the map offers has no such flag, because clients would not use it.
+/// considers down. If `trusts_map` is set, they show the members that the map does not offer instead. A cut-off node then gives the
+/// same reply as the other side, and no client's health check asks it.
 fn nodes(facts: &dyn NodeInfo, map: &SlotMap, trusts_map: bool) -> String {
     let (layout, up) = facts.layout();
     let mut out = String::new();
     for (at, member) in layout.members.iter().enumerate() {
         let (host, port) = address(member);
-        let is_up = up.get(at) == Some(&true) || trusts_map && map.up.get(at) == Some(&true);
+        let is_up = if trusts_map { map.up.get(at) } else { up.get(at) } == Some(&true);
         let myself = if member.id == facts.me() { "myself," } else { "" };
         let flags = format!("{myself}master{}", if is_up { "" } else { ",fail" });
         let link = if is_up { "connected" } else { "disconnected" };

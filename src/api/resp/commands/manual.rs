@@ -38,23 +38,20 @@ const DIFFERENCES: &[(&str, &str)] = &[
         "mset del unlink sunionstore sinterstore sdiffstore",
         "[Not atomic](redis-compatibility.md#several-keys) unless serial.",
     ),
-    (
-        "rename renamenx copy move smove restore",
-        "[Not atomic](redis-compatibility.md#renaming-and-copying) unless serial.",
-    ),
+    ("copy move smove restore", "[Not atomic](redis-compatibility.md#renaming-and-copying) unless serial."),
+    ("rename renamenx lmove rpoplpush", "[Atomic](redis-compatibility.md#several-keys) only within a slot."),
     ("msetnx", "Only if [serial](consistency.md#serial)."),
     ("set", "Accepts `IFEQ value` if [serial](consistency.md#serial)."),
     ("rename renamenx move msetnx lmove rpoplpush setbit bitfield setrange restore", "No `TW.ID`."),
     ("dump", "[Own format](redis-compatibility.md#renaming-and-copying)."),
     ("restore", "Ignores the hints `IDLETIME` and `FREQ`."),
-    ("lmove rpoplpush", "Unless serial, a fault can leave the element in both lists."),
     ("lpop rpop lmpop", "Removes a [limited number](errors-and-limits.md#limits) of elements."),
     ("lrem ltrim", "[Not atomic](data-types.md#lists) on a long list, unless serial."),
     ("blpop brpop blmpop blmove brpoplpush bzpopmin bzpopmax bzmpop", "See [Blocking commands](blocking-commands.md)."),
     ("setbit bitfield setrange", "Rewrites the whole string. In a network partition, one side's changes are lost."),
     (
         "zunionstore zinterstore zdiffstore zrangestore",
-        "Not atomic unless serial: adds the result, then removes the destination's other members. No `TW.ID`.",
+        "[Atomic](redis-compatibility.md#several-keys) only within a slot. No `TW.ID`.",
     ),
     ("zunion zinter zdiff zintercard bitop", "Reads each key whole and separately."),
     ("append setrange setbit bitfield", "The result is limited by `limits.value_size_max`."),
@@ -104,9 +101,9 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("acl", "See [Access control](access-control.md)."),
     (
         "exec",
-        "[Not atomic under faults](transactions-and-scripts.md) unless serial. Refused if `SELECT` follows a data command.",
+        "[Atomic under faults](transactions-and-scripts.md) only within a slot. Refused if `SELECT` follows a data command.",
     ),
-    ("eval evalsha eval_ro evalsha_ro", "[Not atomic under faults](transactions-and-scripts.md) unless serial."),
+    ("eval evalsha eval_ro evalsha_ro", "[Atomic under faults](transactions-and-scripts.md) only within a slot."),
     ("eval evalsha eval_ro evalsha_ro", "Errors of calls name no line. Numbers beyond 64 bits are clamped."),
 ];
 

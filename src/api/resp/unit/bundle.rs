@@ -47,8 +47,7 @@ const UNSPLIT_MAX: usize = 16;
 #[derive(Clone, Copy)]
 pub(super) struct BundleTerms {
     pub options: RequestOptions,
-    /// The level for which the bundle's writes may settle. Such a bundle always probes another owner first, because it must be
-    /// answered even if its node has just been cut off.
+    /// The level for which the bundle's writes may settle.
     pub fallback: Option<Level>,
 }
 

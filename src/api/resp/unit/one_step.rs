@@ -61,6 +61,7 @@ fn call_of(
     let (first, _) = commands.first()?;
     let mut keys = Vec::from_iter(commands.iter().flat_map(|(step, _)| &step.keys).cloned());
     let namespace = keys.first()?.namespace;
+    let choices = |step: &ReadyCommand| step.guarantees.clone().without_policy_age().own;
     let fits = |(step, resolved): &(&ReadyCommand, &Resolved)| {
         matches!(step.work, Work::Plan(_) | Work::Timed(..) | Work::Isolated(..) | Work::Script(_))
             && !step.keys.is_empty()
@@ -70,7 +71,7 @@ fn call_of(
             && step.guarantees.promise().is_none()
             && step.guarantees.if_equal.is_none()
             && (step.terms.consistency, step.terms.timeout_us) == (first.terms.consistency, first.terms.timeout_us)
-            && step.guarantees.own == first.guarantees.own
+            && choices(step) == choices(first)
     };
     let bytes: usize = commands.iter().flat_map(|(_, resolved)| resolved.arguments()).map(Bytes::len).sum();
     let is_possible = backend.has(Capability::WholeBundles)
@@ -132,7 +133,9 @@ impl Runner {
         let session = Session::new(self.client.clone(), &self.server.options);
         let mut call = call_of(&commands, queued.version, (&session, &self.server, &self.backend))?;
         call.origin = Origin::Transaction;
-        Some((call, commands[0].0.guarantees.clone()))
+        // The guarantees of a write ignore a policy's maximum age, so they are the stricter ones.
+        let (strictest, _) = commands.iter().find(|(_, resolved)| !resolved.is_read()).unwrap_or(&commands[0]);
+        Some((call, strictest.guarantees.clone()))
     }
 
     /// Runs all commands of a transaction that use keys, and leaves the others in `remaining`. Returns false if no command has run,

@@ -1,6 +1,7 @@
 //! Sends a pipeline's consecutive writes to one key as one bundle, so that they share their round trips.
 //!
-//! After a failure, each write is repeated by itself, like a command of a transaction on several keys.
+//! After a failure, each write is repeated by itself, like a command of a transaction on several keys. One that
+//! cannot run twice, such as `PFADD`, then has an unknown outcome.
 
 use std::sync::Arc;
 
@@ -13,10 +14,8 @@ use crate::api::resp::plan::RequestOptions;
 use crate::api::resp::session::{Client, Server};
 use crate::data::choices::Choices;
 use crate::data::op::{Key, Op, Response};
-use crate::data::rerun::Rerun;
 use crate::host::clock::mono_us;
 use crate::wire::bundle::{Command, Turn, Verdict, Work};
-use crate::wire::carriers::op::Decoded;
 
 /// A bundle takes up to three round trips, which a few single writes do not exceed by much.
 const WRITES_MIN: usize = 8;
@@ -39,13 +38,9 @@ impl PipelinedWrites {
         terms: RequestOptions,
     ) -> Option<Self> {
         let mut bytes = 0;
-        // A failover would fail all irreversible writes of a bundle, but only one that is sent alone.
         let ops = Vec::from_iter(ops.take(WRITES_MAX).take_while(|op| {
             bytes += key.bytes.len() + op.payload_bytes();
-            !op.is_read()
-                && bytes <= COMMANDS_BYTES_MAX
-                && Decoded::new(op).operation(op).rerun() != Rerun::Irreversible
-                && fits_bundle(backend, key, op, &terms)
+            !op.is_read() && bytes <= COMMANDS_BYTES_MAX && fits_bundle(backend, key, op, &terms)
         }));
         let owners = backend.member().filter(|_| ops.len() >= WRITES_MIN)?.view().owner_count() as u8;
         let is_ordered = terms.consistency.write.is_majority_of(owners);

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::attempts::Earlier;
 use crate::data::id::OpId;
+use crate::data::object::Object;
 use crate::data::rerun::Rerun;
 use crate::node::coordinator::errors::attempt_unknown;
 use crate::node::coordinator::read::level::Breadth;
@@ -17,6 +18,7 @@ use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::write::decision::WriteDecision;
 use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::types::needs::Handling;
 
 /// The operations that one shard remembers. It needs an entry only until the other coordinator's write has arrived.
 const RIVALS_MAX: usize = 8_192;
@@ -26,6 +28,21 @@ const RIVALS_MAX: usize = 8_192;
 pub(in crate::node::coordinator) struct Rivals {
     asked_us: BTreeMap<OpId, u64>,
     order: VecDeque<OpId>,
+}
+
+impl InFlightRequest {
+    /// Returns true if the request changes a TTL, and `object` has expired since an attempt that an unheard owner may have run. No
+    /// reply would be safe: that attempt can still bring the entries back, and a later expiry row would end their survivors.
+    pub(in crate::node::coordinator) fn has_outlived_its_key(&self, cx: &RequestContext, object: &Object) -> bool {
+        let may_have_run =
+            self.earlier == Earlier::Unanswered && matches!(self.needs.handling, Handling::SetsExpiry { .. });
+        let Some(op_id) = self.request.op_id.filter(|_| may_have_run) else { return false };
+        let (began_ms, now_ms) = (op_id.wall_ms(), cx.now.wall_ms);
+        let has_expired =
+            object.deadlines().any(|(_, at_ms)| at_ms.is_some_and(|at_ms| began_ms < at_ms && at_ms <= now_ms))
+                || object.register(None, began_ms).is_some() && object.register(None, now_ms).is_none();
+        has_expired && !self.unheard_owners(cx).is_empty()
+    }
 }
 
 impl Coordinator {

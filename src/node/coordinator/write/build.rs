@@ -15,7 +15,7 @@ use crate::data::path::Component;
 use crate::data::row::{Put, Row};
 use crate::node::coordinator::admit::check_op_id;
 use crate::node::coordinator::confirm::unshared;
-use crate::node::coordinator::errors::{hints_full, too_many_entries};
+use crate::node::coordinator::errors::{attempt_unknown, hints_full, too_many_entries};
 use crate::node::coordinator::read::finish::with_expiry;
 use crate::node::coordinator::read::level::Breadth;
 use crate::node::coordinator::read::merge;
@@ -173,6 +173,9 @@ impl Coordinator {
         let aged_ms = if request.fresh { wall_ms } else { wall_ms.max(as_of.floor.wall_ms()) };
         if let Err(error) = check_op_id(cx.options, request, aged_ms) {
             return Ok(WriteDecision::Refuse(error));
+        }
+        if running.has_outlived_its_key(cx, object) {
+            return Ok(WriteDecision::Refuse(attempt_unknown()));
         }
         // Live entries may be on a later page.
         let mine = running.paging.next_cursor.is_some() || needs.rows.has_live(&with_expiry, wall_ms);

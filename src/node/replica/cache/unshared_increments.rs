@@ -267,7 +267,6 @@ mod tests {
     use crate::node::effects::Effects;
     use crate::wire::message::{PeerMessage, Role};
     use crate::wire::peer_frame::{MessageBatch, PeerFrame};
-    use crate::wire::shard_message::Message;
     use crate::wire::write_batch::EncodedDelta;
 
     const P: Partition = Partition(0);

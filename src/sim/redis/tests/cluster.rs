@@ -375,7 +375,10 @@ impl Cluster {
     /// Packs the messages of a batch into frames, and delivers them through the encoder and the decoder.
     fn send(&mut self, at: usize, sends: &mut Vec<Outgoing>) {
         let from = self.nodes[at].id;
-        let has_writes = |send: &Outgoing| matches!(send.message.level(), Some(LevelBody::Writes(_)));
+        let has_writes = |send: &Outgoing| match send.message.level() {
+            Some(LevelBody::Together(together)) => together.bodies.iter().any(|body| body.is_write()),
+            body => matches!(body, Some(LevelBody::Writes(_))),
+        };
         match self.nodes[at].health {
             Health::Dying { writes_arrive } if sends.iter().any(has_writes) => {
                 sends.retain(|send| writes_arrive && has_writes(send));
