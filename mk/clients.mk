@@ -4,13 +4,14 @@ CLIENTS_VENV := $(abspath $(TARGET_DIR))/clients
 CLIENTS_PIP := $(CLIENTS_VENV)/bin/pip install --quiet --disable-pip-version-check
 CLIENTS_PHP := php-cli php-redis $(addprefix php-illuminate-,events queue redis) $(addprefix php-symfony-,cache semaphore)
 CLIENTS_JS := tests/clients/js
-CLIENTS_GO := $(abspath $(TARGET_DIR))/go-redis
+CLIENTS_GO := $(abspath $(TARGET_DIR))/clients-go
+CLIENTS_JAVA := $(abspath $(TARGET_DIR))/clients-java
 # Set CLIENTS_PROGRAM to test a program that is already built.
 CLIENTS_BUILD := $(if $(CLIENTS_PROGRAM),,build)
 CLIENTS_TIDEWATER := $(abspath $(or $(CLIENTS_PROGRAM),$(TARGET_DIR)/debug/tidewater))
 
-.PHONY: setup-clients-js setup-apps setup-apps-php setup-apps-go lint-clients test-apps test-job-faults test-differential
-.PHONY: bench-busy-key bench-jobs bench-refill
+.PHONY: setup-clients-js setup-apps setup-apps-php setup-apps-go setup-apps-java lint-clients test-apps
+.PHONY: test-job-faults test-differential bench-busy-key bench-jobs bench-refill
 
 lint: lint-clients
 
@@ -40,13 +41,22 @@ setup-apps-go:
 	@missing=""; command -v go >/dev/null || missing=" golang-go"; $(call install,$$missing)
 	tests/clients/go/build.sh $(CLIENTS_GO)
 
-# Ruby, PHP and Go are checked here, so that `make lint` does not have to install them.
-test-apps: setup-clients-js setup-apps setup-apps-php setup-apps-go $(CLIENTS_BUILD) ## run Redis clients, job queues, limiters and caches with default settings
+# Maven only downloads the libraries. Some of them refer to optional ones, about which javac must not warn.
+setup-apps-java:
+	@missing=""; command -v javac >/dev/null || missing=" default-jdk-headless"; \
+	command -v mvn >/dev/null || missing="$$missing maven"; $(call install,$$missing)
+	@[ $(CLIENTS_JAVA)/installed -nt tests/clients/java/pom.xml ] || { rm -rf $(CLIENTS_JAVA) \
+		&& mvn --batch-mode --quiet --file tests/clients/java dependency:copy-dependencies -DoutputDirectory=$(CLIENTS_JAVA)/lib \
+		&& touch $(CLIENTS_JAVA)/installed; }
+	javac -Xlint:all,-path,-classfile -Werror -parameters -proc:none -cp '$(CLIENTS_JAVA)/lib/*' -d $(CLIENTS_JAVA)/classes \
+		tests/clients/java/apps/*.java
+
+# Ruby, PHP, Go and Java are checked here and by their setup, so that `make lint` does not have to install them.
+test-apps: setup-clients-js setup-apps setup-apps-php setup-apps-go setup-apps-java $(CLIENTS_BUILD) ## run Redis clients, job queues, limiters and caches with default settings
 	for file in tests/clients/apps/*.rb; do ruby -wc $$file || exit; done
 	for file in tests/clients/apps/*.php; do php -l $$file || exit; done
-	! gofmt -l tests/clients/go | grep .
 	$(CLIENTS_VENV)/bin/python -B -m pytest -p no:cacheprovider tests/clients --tidewater=$(CLIENTS_TIDEWATER) \
-		--go-redis-app=$(CLIENTS_GO)/go-redis-app $(ARGS)
+		--go-build=$(CLIENTS_GO) --java-build=$(CLIENTS_JAVA) $(ARGS)
 
 test-job-faults: setup-clients-js setup-apps $(CLIENTS_BUILD) ## count the jobs that Celery, Sidekiq and BullMQ lose or repeat during a kill and a partition (about 25 minutes)
 	$(CLIENTS_VENV)/bin/python -Bu tests/clients/job_faults.py $(CLIENTS_TIDEWATER) --out $(TARGET_DIR)/job-faults $(ARGS)

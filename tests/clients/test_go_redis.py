@@ -1,28 +1,16 @@
-"""go-redis, as a plain and as a cluster client. `go/main.go` has the client's side."""
+"""go-redis, as a plain, a cluster and a Sentinel client. `go/actions.go` has the client's side."""
 
-import json
 import socket
-import subprocess
 import time
 from collections.abc import Iterator
 
 import pytest
 import redis
 import servers
+from balancer import balancer
+from drivers import MODES, Driver, seeds
 
-MODES = ["plain", "cluster"]
 WAIT_SECONDS = 60
-
-
-@pytest.fixture
-def app(request):
-    """Runs a scenario of the Go program and returns its results."""
-
-    def run(scenario, mode, key, port):
-        command = [request.config.getoption("--go-redis-app"), scenario, mode, key, f"{servers.HOST}:{port}"]
-        return json.loads(subprocess.check_output(command, timeout=120))
-
-    return run
 
 
 @pytest.fixture(scope="module", params=["false", "true"], ids=["default", "retry_prefixes"])
@@ -57,8 +45,10 @@ def wait_for_refusal(port):
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_commands_pipelines_transactions_scripts_and_subscriptions(app, mode, key, ports):
-    assert app("use", mode, key, ports[0]) == {
+def test_commands_pipelines_transactions_scripts_and_subscriptions(go, mode, key, ports_with_offset):
+    with go.client("go-redis", mode, seeds(mode, ports_with_offset)) as client:
+        results = client("use", key)
+    assert results == {
         "string": "value",
         "expires": True,
         "missing": True,
@@ -74,8 +64,21 @@ def test_commands_pipelines_transactions_scripts_and_subscriptions(app, mode, ke
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_a_resent_pipeline_applies_each_later_write_at_most_once(app, mode, key, ports_without_majority):
-    results = app("pipeline", mode, key, ports_without_majority[0])
+def test_each_increment_counts_once_behind_one_address(
+    go: Driver, mode: str, key: str, ports_with_offset: list[int]
+) -> None:
+    """If the nodes named different masters, a Sentinel client would close its connections and repeat their commands."""
+    with balancer(ports_with_offset) as (port, used), go.client("go-redis", mode, [port]) as client:
+        assert client("count", key) == {"calls": 4000, "failed": 0, "counter": 4000}
+    # A cluster client needs the address only for its first slot map.
+    assert len(used) > 1 or mode == "cluster"
+
+
+@pytest.mark.parametrize("mode", ["plain", "cluster"])
+def test_a_resent_pipeline_applies_each_later_write_at_most_once(go, mode, key, ports_without_majority):
+    # A refusal can take the server's whole timeout, which must not end the wait for it.
+    with go.client("go-redis", mode, ports_without_majority[:1], {"ReadTimeout": "30s"}) as client:
+        results = client("pipeline", key)
     assert "NOREPLICAS" in results["first"]
     count = jobs = 0
     # The nodes are apart, so each has only the writes that it has run.
