@@ -58,7 +58,7 @@ test-apps: setup-clients-js setup-apps setup-apps-php setup-apps-go setup-apps-j
 	$(CLIENTS_VENV)/bin/python -B -m pytest -p no:cacheprovider tests/clients --tidewater=$(CLIENTS_TIDEWATER) \
 		--go-build=$(CLIENTS_GO) --java-build=$(CLIENTS_JAVA) $(ARGS)
 
-test-job-faults: setup-clients-js setup-apps $(CLIENTS_BUILD) ## count the jobs that Celery, Sidekiq and BullMQ lose or repeat during a kill and a partition (about 25 minutes)
+test-job-faults: setup-clients-js setup-apps $(CLIENTS_BUILD) ## count the jobs that Celery, Sidekiq and BullMQ lose or repeat during a kill and a partition (about 30 minutes)
 	$(CLIENTS_VENV)/bin/python -Bu tests/clients/job_faults.py $(CLIENTS_TIDEWATER) --out $(TARGET_DIR)/job-faults $(ARGS)
 
 test-differential: $(CLIENTS_BUILD) ## send random commands to Tidewater and redis-server, and compare the replies

@@ -536,7 +536,7 @@ fn usage_and_connection_errors_give_advice() {
             ("flag f maybe", "[possible values: on, off]"),
             ("import", "<PATH>"),
             ("import nowhere.ndjson", "nowhere.ndjson: No such file"),
-            ("status --wait calm", "[possible values: up, in-sync, level]"),
+            ("status --wait calm", "[possible values: up, in-sync, level, caught-up]"),
             ("dev --nodes 0", "1..=100"),
             ("dev --nodes 2 --replicas 3", "--replicas 3: use 1 to 2"),
             ("tls issue --dir x --name n", "--role"),

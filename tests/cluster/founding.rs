@@ -41,6 +41,17 @@ fn a_removed_member_stays_removed_through_a_cut_while_one_node_is_late() {
         until_reply(&mut resp, &strict("all", "SISMEMBER", "ada")[0], ":0").await;
         assert_eq!(resp.pipeline(strict("all", "SADD", "ada")).await, [":1"; 5]);
         assert_eq!(resp.pipeline(strict("all", "EXPIRE", "3600")).await, [":1"; 5]);
+        // A strict quorum does not count an owner that is still catching up.
+        until("the partitions without n4 have caught up", LONGEST, async || {
+            let (mut owned, mut caught_up) = (0, 0);
+            for node in 1..=3 {
+                owned += cluster.metric(node, "partitions_owned").await;
+                caught_up += cluster.metric(node, "partitions_caught_up").await;
+            }
+            // Each partition has two of these owners, and one without n4 has a third.
+            caught_up > 0 && caught_up / 3 + 2 * 64 == owned
+        })
+        .await;
         cluster.operate("faults cut n1 n2,n3 --one-way").await.expect(0);
         assert_eq!(resp.pipeline(strict("quorum", "SADD", "eve")).await, [":1"; 5]);
         assert_eq!(resp.pipeline(strict("quorum", "SREM", "eve")).await, [":1"; 5]);

@@ -47,7 +47,8 @@ const UNSPLIT_MAX: usize = 16;
 #[derive(Clone, Copy)]
 pub(super) struct BundleTerms {
     pub options: RequestOptions,
-    /// The level for which the bundle's writes may settle.
+    /// The level for which the bundle's writes may settle. Such a bundle always probes another owner first, because it must be
+    /// answered even if its node has just been cut off.
     pub fallback: Option<Level>,
 }
 

@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::bundle::destroys;
-use super::one_step::CommandList;
+use super::command_list::CommandList;
 use super::script::{Invocation, not_allowed};
 use crate::api::backend::Backend;
 use crate::api::resp::cluster::node_info;

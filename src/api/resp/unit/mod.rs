@@ -10,6 +10,7 @@
 //! it half done.
 
 mod bundle;
+mod command_list;
 mod confinement;
 mod exec;
 mod interpreter;

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 
 use super::bundle::Remaining;
+use super::command_list::CommandList;
 use super::order::{Order, common_slot};
 use super::remote::{CALL_BYTES_MAX, Ended};
 use super::runner::Runner;
@@ -23,27 +24,7 @@ use crate::api::resp::session::{Server, Session};
 use crate::data::op::RequestError;
 use crate::ring::capability::Capability;
 use crate::wire::bundle::COMMANDS_MAX;
-use crate::wire::codec;
 use crate::wire::unit::ScriptId;
-
-/// The arguments of some commands, and the protocol on which the shape of their replies depends.
-pub(super) struct CommandList {
-    pub version: Version,
-    pub commands: Vec<Vec<Bytes>>,
-}
-
-impl CommandList {
-    /// Returns the list as the one argument of a script's call.
-    fn encode(&self) -> [Bytes; 1] {
-        [codec::encode(&(self.version == Version::Three, &self.commands))]
-    }
-
-    pub fn decode(arguments: &[Bytes]) -> Option<Self> {
-        let [encoded] = arguments else { return None };
-        let (is_resp3, commands): (bool, _) = codec::decode(encoded, encoded.len()).ok()?;
-        Some(Self { version: if is_resp3 { Version::Three } else { Version::Two }, commands })
-    }
-}
 
 /// The commands of a transaction as its client has queued them.
 pub(super) struct Queued {
