@@ -27,7 +27,7 @@ ADDITIONS = [
     (STREAM, "XADD @ 2-* f v"),
     ("PFADD @ old", "PFADD @ new"),
 ]
-# These writes hold their key, and read it in a request of their own.
+# These writes read their key in a request of their own, and run as one unit.
 COMPUTED = [("SETBIT @ 0 1", "SETBIT @ 1 1"), ("SETBIT @ 0 1", "BITFIELD @ INCRBY u8 8 1")]
 OTHERS = [
     (TEXT, "SET @ new GET"),

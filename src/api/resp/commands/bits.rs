@@ -1,7 +1,7 @@
 //! Commands on the bits of a string. Bit 0 is the highest bit of the first byte.
 //!
-//! A string is a last-writer-wins register, so a write reads the string and writes all of it again. It locks the key
-//! meanwhile, which keeps concurrent writes from overwriting each other unless the network is partitioned.
+//! A string is a last-writer-wins register, so a write reads the string and writes all of it again. It runs as one
+//! unit, which keeps concurrent writes from overwriting each other unless the network is partitioned.
 
 use std::ops::Range;
 

@@ -1,5 +1,5 @@
-//! `SETRANGE`. A string is a last-writer-wins register, so the command reads the string and writes all of it again, under
-//! the key's lock. Of the changes on two sides of a network partition, only one survives.
+//! `SETRANGE`. A string is a last-writer-wins register, so the command reads the string and writes all of it again, as
+//! one unit. Of the changes on two sides of a network partition, only one survives.
 
 use super::prelude::*;
 use super::steps::{RETRY_READS_RESULT, check_no_op_id, read_string, rewrite};

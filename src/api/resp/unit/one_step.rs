@@ -78,7 +78,7 @@ fn call_of(
 }
 
 impl ReadyCommand {
-    /// Returns the call that runs this command, if it has several keys in one slot.
+    /// Returns the call that runs this command, if its keys are in one slot.
     pub fn as_call(
         &self,
         resolved: &Resolved,
@@ -86,9 +86,6 @@ impl ReadyCommand {
         server: &Server,
         backend: &DynBackend,
     ) -> Option<Box<Invocation>> {
-        if self.keys.len() < 2 {
-            return None;
-        }
         let mut call = call_of(&[(self, resolved)], session.version, (session, server, backend))?;
         call.origin = Origin::Command;
         Some(Box::new(call))

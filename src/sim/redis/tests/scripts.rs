@@ -123,7 +123,7 @@ fn a_bundle_settles_for_its_fallback_level_if_the_other_owners_miss_its_writes()
 }
 
 #[test]
-fn a_command_on_two_keys_of_one_slot_is_one_bundle() {
+fn a_command_of_several_requests_in_one_slot_is_one_bundle() {
     let mut cluster = Cluster::start();
     let (key, mut connections) = (cluster.key_at(0), [cluster.connect()]);
     let wrong_type = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
@@ -140,6 +140,12 @@ fn a_command_on_two_keys_of_one_slot_is_one_bundle() {
         ("RPUSH @b z", "RPOPLPUSH @a @b", "$-1\r\n", "LRANGE @b 0 -1", encode("z")),
         ("RPUSH @a x\nSET @b 2", "RPOPLPUSH @a @b", wrong_type, "LRANGE @a 0 -1", encode("x")),
         ("ZADD @a 1 x\nZADD @b 2 y", "ZUNIONSTORE @b 1 @a", ":1\r\n", "ZRANGE @b 0 -1", encode("x")),
+        ("RPUSH @a x y", "LMOVE @a @a LEFT RIGHT", "$1\r\nx\r\n", "LRANGE @a 0 -1", encode("y x")),
+        ("ZADD @a 1 x 2 y", "ZUNIONSTORE @a 1 @a WEIGHTS -1", ":2\r\n", "ZRANGE @a 0 -1", encode("y x")),
+        ("ZADD @a 1 x 2 y", "ZRANGESTORE @a @a 1 1", ":1\r\n", "ZRANGE @a 0 -1", encode("y")),
+        ("SET @a abc", "SETRANGE @a 1 x", ":3\r\n", "GET @a", bulk("axc")),
+        ("SET @a a", "SETBIT @a 6 1", ":0\r\n", "GET @a", bulk("c")),
+        ("SET @a a", "BITFIELD @a INCRBY u8 0 1", "*1\r\n:98\r\n", "GET @a", bulk("b")),
     ]
     .into_iter()
     .enumerate()
