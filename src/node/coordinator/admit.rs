@@ -226,7 +226,7 @@ impl Coordinator {
             return self.finish(cx, running, Err(RequestError::Timeout { needed, got, missing, mutation: false }));
         }
         if !running.is_forwarded()
-            && let Some(to) = self.route(cx, &running, &NodeSet::default())
+            && let Some(to) = self.route(cx, &running, &NodeSet::default())?
         {
             // An older cluster version cannot bind the owner to the client's lease.
             if lease.is_from_client(origin) && !has_leases(cx) {

@@ -13,6 +13,7 @@ use super::{Coordinator, RequestContext, expiry, push_answer};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::id::{NodeId, Partition, mix64};
 use crate::data::op::{Outcome, Request, RequestError, Response};
+use crate::data::path::Component;
 use crate::data::rerun::Rerun;
 use crate::data::terms::Proof;
 use crate::node::injected_bugs::InjectedBug;
@@ -39,7 +40,12 @@ pub(super) enum Affinity {
 
 impl Coordinator {
     /// Returns the node to which a client's request goes after those in `tried`, or `None` if this node coordinates it.
-    pub(super) fn route(&self, cx: &mut RequestContext, running: &InFlightRequest, tried: &NodeSet) -> Option<NodeId> {
+    pub(super) fn route(
+        &self,
+        cx: &mut RequestContext,
+        running: &InFlightRequest,
+        tried: &NodeSet,
+    ) -> Result<Option<NodeId>, StoreError> {
         let me = cx.options.me;
         let place = cx.view.coordinators(running.partition).position(|owner| owner == me);
         let node = if let Some(lock_id) = running.lock_id() {
@@ -59,6 +65,9 @@ impl Coordinator {
             // A client that repeats its write here has already waited for the first owner.
             let is_repeated = running.earlier == Earlier::Possible && !running.request.alike;
             match running.affinity(cx) {
+                Affinity::None if place.is_some() && needs_order_without_leases(cx, running)? => {
+                    self.first_owner(cx, running, Affinity::Required, tried)
+                }
                 Affinity::None if place.is_some() => None,
                 Affinity::Preferred if place.is_some() && (is_repeated || self.expects_lower_level(cx, running)) => {
                     None
@@ -68,7 +77,7 @@ impl Coordinator {
             }
         };
         let node = node.filter(|node| *node != me);
-        node.or_else(|| self.other_coordinator(cx, running, tried))
+        Ok(node.or_else(|| self.other_coordinator(cx, running, tried)))
     }
 
     /// Returns the next node of the key's circle to try, if this node may not coordinate the request itself.
@@ -182,7 +191,7 @@ impl Coordinator {
         if is_hurried && !is_outsider(cx, running.partition) {
             return self.begin(cx, running);
         }
-        match self.route(cx, &running, &tried) {
+        match self.route(cx, &running, &tried)? {
             Some(next) => self.forward(cx, running, next, tried),
             None => self.begin(cx, running),
         }
@@ -406,4 +415,18 @@ pub(super) fn reads_one_replica(running: &InFlightRequest) -> bool {
         && running.request.consistency.read == Level::Count(1)
         && running.bounded.is_none()
         && running.unit.action.is_none()
+}
+
+/// Returns true if an addition needs the first owner although the cluster version is too old to order all majority writes.
+///
+/// That holds if this owner stores a TTL for the key, because only one client may start the key anew after its expiry.
+/// `LocalQuorum` must not wait for another zone.
+fn needs_order_without_leases(cx: &mut RequestContext, running: &InFlightRequest) -> Result<bool, StoreError> {
+    let Request { key, consistency, .. } = &running.request;
+    Ok(!has_leases(cx)
+        && running.needs.is_relocatable()
+        && !running.needs.replaces()
+        && consistency.write != Level::LocalQuorum
+        && cx.replica.state(cx.overlay, running.partition)?.ends
+        && cx.replica.mask(cx.overlay, key)?.has_any(&[Component::Deadline]))
 }

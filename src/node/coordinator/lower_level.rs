@@ -187,7 +187,7 @@ impl Coordinator {
         let is_routed = running.lock_id().is_some()
             || is_outsider(cx, running.partition)
             || running.unanswered_forward.is_none() && !cx.view.is_owner(running.partition, cx.options.me);
-        if is_routed && let Some(to) = self.route(cx, &running, &NodeSet::default()) {
+        if is_routed && let Some(to) = self.route(cx, &running, &NodeSet::default())? {
             self.release_key(cx, &mut running)?;
             return self.forward(cx, running, to, NodeSet::default());
         }

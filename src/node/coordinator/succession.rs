@@ -257,7 +257,7 @@ impl Coordinator {
             self.finish(cx, running, Err(passed_on()))?;
         } else if has_successor
             && !running.attempt.has_begun()
-            && let Some(to) = self.route(cx, &running, &NodeSet::default())
+            && let Some(to) = self.route(cx, &running, &NodeSet::default())?
         {
             // The order has changed while the request waited here. One that an owner has refused must not go there again.
             running.confirmation = Confirmation::Unasked;

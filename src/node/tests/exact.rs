@@ -46,6 +46,24 @@ fn racing_additions_get_the_replies_of_one_order() {
 }
 
 #[test]
+fn one_client_starts_a_key_anew_after_its_expiry_in_every_cluster_version() {
+    for (version, op) in (RECORD_VERSION..=LATEST_VERSION).flat_map(|version| additions().map(|op| (version, op))) {
+        let mut cluster = Cluster { delay_us: 10_000, ..Cluster::new() };
+        cluster.set_version(version);
+        cluster.run(0, "k", op.clone());
+        cluster.run(0, "k", expire_in(&cluster, 500));
+        cluster.wait(1);
+        let tickets = [2, 1, 0].map(|node| {
+            let request = cluster.request("k", op.clone(), Consistency::default());
+            cluster.submit(node, request, Terms::default())
+        });
+        let replies = tickets.map(|ticket| cluster.answer(ticket).0.result.unwrap());
+        let starts = replies.iter().filter(|reply| **reply == Reply::Integer(1)).count();
+        assert_eq!(starts, 1, "{op:?} in version {version}: {replies:?}");
+    }
+}
+
+#[test]
 fn a_write_through_another_owner_takes_one_round_trip_to_the_first() {
     let claim = Op::Set { value: "1".into(), expiry: SetExpiry::Never, condition: Condition::Absent, old: false };
     for op in additions().into_iter().chain([put("1"), claim]) {

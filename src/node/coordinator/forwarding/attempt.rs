@@ -369,7 +369,7 @@ impl Coordinator {
         }
         let mut tried = tried.clone();
         tried.insert(to);
-        let next = self.route(cx, running, &tried);
+        let next = self.route(cx, running, &tried)?;
         if let Some(next) = next.filter(|next| cx.view.is_owner(running.partition, *next) && self.hears(cx, *next)) {
             cx.stats.add("forward_hedges_total", 1);
             (running.stage, running.attempt.progress) = (Stage::Forwarded { to: next, tried }, Progress::Copied);
@@ -390,7 +390,7 @@ impl Coordinator {
             return self.reject_expired(cx, running);
         }
         running.request.fresh &= running.is_waited_for(cx);
-        match self.route(cx, &running, &tried) {
+        match self.route(cx, &running, &tried)? {
             Some(to) => self.forward(cx, running, to, tried),
             None => self.begin(cx, running),
         }
