@@ -15,6 +15,7 @@ pub(crate) const BACKUP_INTERVAL: &str = "backup_interval_seconds";
 
 pub(crate) const BACKGROUND_BUDGET: &str = "background_budget_percent";
 pub(crate) const LOG_BYTES: &str = "log_bytes";
+pub(crate) const LOG_RETAINED: &str = "log_retained_entries";
 pub(crate) const SERIAL_STOPPED: &str = "serial_partitions_stopped";
 pub(crate) const SERIAL_VOTES_WAITING: &str = "serial_votes_waiting";
 pub(crate) const DEFAULT_USER_OPEN: &str = "default_user_open";
@@ -191,6 +192,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("links_accepted_total", "incoming QUIC connections accepted"),
     ("lives_reopened_total", "keys whose expired initial TTL generation was cleared for reuse"),
     (LOG_BYTES, "approximate size of the replication log"),
+    (LOG_RETAINED, "replication log entries that are kept only for the change feed"),
     ("log_trimmed_total", "replication log entries trimmed"),
     (
         "logs_too_long_total",

@@ -160,3 +160,19 @@ async fn crashes_of_all_nodes_add_only_the_names_of_incarnations_to_a_cursor() {
         .await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn default_settings_keep_a_burst_for_a_consumer_that_lags() {
+    const BURST: usize = 1_500;
+    let cluster = Cluster::make(3).await.with("consistency", "timeout = '20s'").started().await;
+    cluster.until_finalized().await;
+    let client = cluster.client_in_sync(WAIT_MAX).await;
+    let mut feed = client.changes("$");
+    feed.next_page().await.unwrap();
+    let writes = (0..BURST).map(|key| format!("SET k{key} v"));
+    assert_eq!(cluster.resp(1).await.pipeline(writes).await, ["+OK"; BURST]);
+    // Replication needs no entry any more, so `status` counts none.
+    cluster.until_logs_are_trimmed(&client, 3 * WAIT_MAX).await;
+    assert!(cluster.total("log_retained_entries").await >= 3 * BURST as u64);
+    expect_keys(&mut feed, BURST).await;
+}

@@ -51,7 +51,7 @@ impl Cluster {
         until_status("in sync", self.wait_max * 2, client, ClusterStatus::is_in_sync).await;
     }
 
-    /// Waits until every replication log is empty, so that a node without data needs a full sync.
+    /// Waits until replication needs no log entry. After `with_short_log`, a node without data then needs a full sync.
     pub async fn until_logs_are_trimmed(&self, client: &Client, longest: Duration) {
         let is_trimmed = |status: &ClusterStatus| {
             status.nodes.iter().all(|(_, node)| node.as_ref().is_ok_and(|node| node.log_entries == 0))

@@ -18,8 +18,8 @@ use crate::node::control::with_founding_advice;
 use crate::node::shard::ShardStatus;
 use crate::ring::record::{LATEST_VERSION, Phase};
 use crate::wire::counters::{
-    CATCHING_UP, CAUGHT_UP, COPIES_MISSING, COUNTERS, DEFAULT_USER_OPEN, DUPLICATE_NODE, FOUNDING, PACKET_LOSS,
-    SETTING_HASH, SUCCESSORS_WAITING, SUSPECT_SECRETS, UNSUPPORTED_COMMANDS, YIELDING,
+    CATCHING_UP, CAUGHT_UP, COPIES_MISSING, COUNTERS, DEFAULT_USER_OPEN, DUPLICATE_NODE, FOUNDING, LOG_RETAINED,
+    PACKET_LOSS, SETTING_HASH, SUCCESSORS_WAITING, SUSPECT_SECRETS, UNSUPPORTED_COMMANDS, YIELDING,
 };
 use crate::wire::status::{
     AbsenceStatus, CERTIFICATE_DAYS, CIRCLES, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED,
@@ -183,7 +183,7 @@ impl Handle {
             hints: sum.hints,
             hint_bytes: sum.hint_bytes,
             hints_for: sum.hints_for.into_iter().map(|(node, count)| (name_of(node), count)).collect_tree(),
-            log_entries: sum.log_entries,
+            log_entries: sum.log_entries.saturating_sub(counters.get(LOG_RETAINED).copied().unwrap_or(0)),
             peer_lag: sum.peer_lag.into_iter().map(|(node, lag)| (name_of(node), lag)).collect_tree(),
             behind: sum.behind,
             unheard: sum.unheard,

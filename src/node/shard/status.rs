@@ -15,7 +15,9 @@ use crate::node::io::Stats;
 use crate::node::replica::Overlay;
 use crate::ring::view::View;
 use crate::storage::StoreError;
-use crate::wire::counters::{LOG_BYTES, PARTITIONS_CURRENT, SERIAL_STOPPED, SERIAL_VOTES_WAITING, SUCCESSORS_WAITING};
+use crate::wire::counters::{
+    LOG_BYTES, LOG_RETAINED, PARTITIONS_CURRENT, SERIAL_STOPPED, SERIAL_VOTES_WAITING, SUCCESSORS_WAITING,
+};
 use crate::wire::message::{Scope, Ticket};
 use crate::wire::status::{HeldStatus, KeyStatus, PROBE_PREFIX, ScrubStatus, SyncStatus};
 
@@ -92,6 +94,7 @@ impl Shard {
         status.stats.add(SERIAL_VOTES_WAITING, waiting);
         status.stats.add(SUCCESSORS_WAITING, self.coordinator.waiting_successors() as u64);
         status.stats.add(LOG_BYTES, self.replica.log_bytes());
+        status.stats.add(LOG_RETAINED, self.replica.retention.entries);
         status.stats.add("objects_remembered_total", self.replica.objects.hits);
         status.stats.add("objects_read_total", self.replica.objects.misses);
         for (partition, state) in self.replica.partitions_loaded() {
