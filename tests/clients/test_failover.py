@@ -4,6 +4,7 @@ A client has the settings that the manual gives for its library, and otherwise t
 machine can take longer, so the tests allow more, and the summary of the run shows each time.
 """
 
+import itertools
 import time
 import uuid
 from collections.abc import Callable
@@ -77,13 +78,16 @@ def outage(request: Request) -> tuple[float, int]:
     return recovered - began, failures
 
 
-@pytest.mark.parametrize("fault", ["kill", "cut"])
-@pytest.mark.parametrize("mode", ["cluster", "sentinel"])
+@pytest.mark.parametrize(
+    ("mode", "fault", "has_resp_seeds"),
+    [*itertools.product(["cluster", "sentinel"], ["kill", "cut"], [False]), ("cluster", "cut", True)],
+)
 @pytest.mark.parametrize("library", APPLICATIONS)
 def test_a_client_works_again(
     library: str,
     mode: str,
     fault: str,
+    has_resp_seeds: bool,
     java: Driver,
     go: Driver,
     faulty_cluster: Cluster,
@@ -93,13 +97,15 @@ def test_a_client_works_again(
     ports = faulty_cluster.ports
     assert redis.Sentinel([(HOST, ports[0])]).discover_master("mymaster") == (HOST, ports[0])
     driver = go if library == "go-redis" else java
-    with driver.client(library, mode, seeds(mode, ports), manual.client_settings(library, mode)) as client:
+    addresses = ports if has_resp_seeds else seeds(mode, ports)
+    with driver.client(library, mode, addresses, manual.client_settings(library, mode)) as client:
         request = APPLICATIONS[library](client)
         for _ in range(STEADY_REQUESTS):
             request(uuid.uuid4().hex)
         faulty_cluster.cli("faults", fault, "n1", *(["n2,n3"] if fault == "cut" else []))
         seconds, failures = outage(request)
-    record_property("failover", f"{library}, {mode}, {fault}: {seconds:.1f} s, {failures} failed requests")
+    seeded = " from RESP ports" if has_resp_seeds else ""
+    record_property("failover", f"{library}, {mode}{seeded}, {fault}: {seconds:.1f} s, {failures} failed requests")
 
 
 @pytest.mark.parametrize("library", ["Lettuce", "Jedis"])

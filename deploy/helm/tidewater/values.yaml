@@ -91,6 +91,7 @@ monitoring:
 
 # Further settings of docs/configuration.md, such as {consistency: {write: all}}. A new cluster gets
 # resp.cluster_port_offset 10000, which opens port 17001 for cluster clients, while an installed one keeps its value.
+# The value 0 closes that port.
 settings: {}
 
 clusterDomain: cluster.local

@@ -126,7 +126,7 @@ fn cluster(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         ("SLOTS", []) => discover(&slots),
         ("SHARDS", []) => discover(&shards),
         ("NODES", []) => {
-            let trusts_map = call.session.client.is_on_cluster_port();
+            let trusts_map = call.server.settings.cluster_port_offset != 0;
             describe(&|facts, map: SlotMap| Frame::Verbatim(nodes(facts, &map, trusts_map)))
         }
         ("INFO", []) => {

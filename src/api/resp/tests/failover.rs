@@ -131,12 +131,15 @@ async fn a_node_outside_the_layout_names_the_kind_of_port_that_the_client_uses()
 }
 
 #[tokio::test]
-async fn the_cluster_port_reports_as_failed_only_the_members_that_its_map_omits() {
-    let [plain, clustered] = clients_of_both_ports(&node_seeing("+--")).await;
-    assert_eq!(last_reply(plain, "CLUSTER NODES").await.matches(",fail").count(), 2);
-    let map = last_reply(clustered, "CLUSTER NODES").await;
-    assert_eq!(map.matches(",fail").count(), 1, "{map}");
-    assert!(map.contains("myself,master,fail - 0 0 1 disconnected\n"), "{map}");
+async fn a_node_with_a_cluster_port_reports_as_failed_only_the_members_that_its_map_omits() {
+    let node = node_seeing("+--");
+    assert_eq!(last_reply(TestClient::with(&node), "CLUSTER NODES").await.matches(",fail").count(), 2);
+    // A cluster client may have kept the RESP port as its seed.
+    for client in clients_of_both_ports(&node).await {
+        let map = last_reply(client, "CLUSTER NODES").await;
+        assert_eq!(map.matches(",fail").count(), 1, "{map}");
+        assert!(map.contains("myself,master,fail - 0 0 1 disconnected\n"), "{map}");
+    }
 }
 
 #[tokio::test]
