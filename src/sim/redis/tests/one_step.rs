@@ -97,6 +97,23 @@ fn a_transaction_is_answered_or_absent_if_its_owner_dies() {
 }
 
 #[test]
+fn a_unit_is_absent_if_its_owner_cannot_hear_the_others() {
+    let script = "EVAL redis.call('SET',KEYS[1],1);return(redis.call('INCR',KEYS[2])) 2 @before @after";
+    for unit in ["MULTI\nSET @before 1\nINCR @after\nEXEC", "MULTI\nSET @before 1\nSET @after 1\nEXEC", script] {
+        let mut cluster = Cluster::start();
+        let tag = filled(&mut cluster, "deaf");
+        cluster.delays_us = [[0, 10_000_000, 0], [10_000_000, 0, 10_000_000], [0, 10_000_000, 0]];
+        let mut connection = cluster.submit(1, &lines(&tag, unit));
+        cluster.rest(8_000_000);
+        let output = read(&mut connection);
+        assert!(output.contains("TIMEOUT") || output.contains("NOREPLICAS"), "{unit}: {output}");
+        cluster.delays_us = Default::default();
+        cluster.rest(12_000_000);
+        assert_eq!(send(&mut cluster, 1, &lines(&tag, "EXISTS @before @after")), ":0\r\n", "{unit}: {output}");
+    }
+}
+
+#[test]
 fn a_large_read_gets_its_reply_if_the_owner_dies_after_the_removal() {
     let mut cluster = Cluster::start();
     let (tag, value) = (filled(&mut cluster, "large"), "v".repeat(8 << 10));
