@@ -22,6 +22,7 @@ use crate::node::replica::count_operations;
 use crate::node::shard::Shard;
 use crate::storage::{Storage, StoreError};
 use crate::wire::codec;
+use crate::wire::counters::LOG_RETAINED;
 
 /// The approximate size of a stored reply's row.
 const REPLY_BYTES: usize = 100;
@@ -184,7 +185,9 @@ fn is_idle(world: &World, at: usize, shard: &Shard, may_lack: bool) -> Result<()
     if whole > doubled + late + by_choice && is_kept && !may_lack {
         return Err(format!("node {at} ran {whole} full syncs although no node lost data"));
     }
-    if status.log_entries > above_holes as u64 {
+    // A plan with a limited log keeps entries for the feed by size, so an idle node never trims them.
+    let retained = if is_kept { 0 } else { status.stats.get(LOG_RETAINED) };
+    if status.log_entries > above_holes as u64 + retained {
         return Err(format!("node {at} keeps {} log entries, {above_holes} above holes", status.log_entries));
     }
     // Garbage timestamped by a clock that was an hour ahead is collected only after that hour.
