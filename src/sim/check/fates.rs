@@ -167,6 +167,10 @@ impl<'a> Checker<'a> {
         let (world, write, evidence) = (self.world, entry.write, &self.evidence);
         let acknowledged = entry.acknowledged(world);
         let copy = acknowledged.unwrap_or(entry.copies[entry.copies.len() - 1]);
+        // The retry of an insertion has found no list or no pivot, and has told its client that it has added nothing.
+        if acknowledged.is_none() && is_element(path(copy)) && matches!(write.reply, Some(Reply::Integer(..=0))) {
+            return Ok(true);
+        }
         let is_collected = entry.copies.len() == 1
             && path(copy).component != Component::Register
             && world.ghost.ledger.removals_of(copy.dot).next().is_some_and(|first| first.log.op_id.is_none());
