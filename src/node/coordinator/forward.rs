@@ -63,7 +63,7 @@ impl Coordinator {
             self.usual_owner(cx, running, tried).or_else(|| self.any_owner(cx, running, tried))
         } else {
             // A client that repeats its write here has already waited for the first owner.
-            let is_repeated = running.earlier == Earlier::Possible && !running.request.alike;
+            let is_repeated = running.is_repeated_by_sender();
             match running.affinity(cx) {
                 Affinity::None if place.is_some() && needs_order_without_leases(cx, running)? => {
                     self.first_owner(cx, running, Affinity::Required, tried)

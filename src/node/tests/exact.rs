@@ -5,6 +5,7 @@ use crate::data::decimal::Decimal;
 use crate::data::hyperloglog::{Sketch, SketchOp};
 use crate::data::op::{DeadlineCondition, Outcome};
 use crate::data::sorted::{ScoreRule, SortedOp};
+use crate::ring::record::RECORD_VERSION;
 
 fn increment(field: Option<&'static str>) -> Op {
     let (by, integer) = (Decimal::from_integer(1), true);
@@ -177,14 +178,15 @@ fn a_write_that_a_later_one_overtakes_keeps_its_place() {
 
 #[test]
 fn a_retry_does_not_deny_a_persist_that_an_unheard_owner_has_run() {
-    for addition in additions() {
+    // The second owner repeats the write itself, and the third forwards it to the second.
+    for (addition, node) in additions().into_iter().flat_map(|addition| [(addition.clone(), 1), (addition, 2)]) {
         let mut cluster = Cluster::new();
         cluster.run(0, "k", addition.clone());
         cluster.run(0, "k", expire_in(&cluster, 200));
         cluster.cut.extend([(0, 1), (0, 2)]);
         let persist = Op::SetDeadline { at_ms: None, condition: DeadlineCondition::Some };
         let request = cluster.request("k", persist, Consistency::default());
-        let result = cluster.call(1, request, Terms::default()).0.result;
+        let result = cluster.call(node, request, Terms::default()).0.result;
         assert!(result.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown), "{addition:?}: {result:?}");
         cluster.heal();
         cluster.each_owner_answers(&Op::Exists, &Reply::Bool(true));

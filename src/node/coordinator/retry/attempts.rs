@@ -66,6 +66,12 @@ impl Marker {
 }
 
 impl InFlightRequest {
+    /// Returns true if the sender, a native client or another node, has sent this write before. A write with a client-chosen ID
+    /// does not show that.
+    pub(in crate::node::coordinator) fn is_repeated_by_sender(&self) -> bool {
+        self.earlier == Earlier::Possible && !self.request.alike
+    }
+
     /// Returns the operation ID if another coordinator may run the write too, and a marker then decides between them.
     fn supersedable(&self, cx: &RequestContext) -> Option<OpId> {
         let is_only_attempt =

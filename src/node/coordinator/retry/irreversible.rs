@@ -34,8 +34,8 @@ impl InFlightRequest {
     /// Returns true if the request changes a TTL, and `object` has expired since an attempt that an unheard owner may have run. No
     /// reply would be safe: that attempt can still bring the entries back, and a later expiry row would end their survivors.
     pub(in crate::node::coordinator) fn has_outlived_its_key(&self, cx: &RequestContext, object: &Object) -> bool {
-        let may_have_run =
-            self.earlier == Earlier::Unanswered && matches!(self.needs.handling, Handling::SetsExpiry { .. });
+        let may_have_run = (self.earlier == Earlier::Unanswered || self.is_repeated_by_sender())
+            && matches!(self.needs.handling, Handling::SetsExpiry { .. });
         let Some(op_id) = self.request.op_id.filter(|_| may_have_run) else { return false };
         let (began_ms, now_ms) = (op_id.wall_ms(), cx.now.wall_ms);
         let has_expired =
