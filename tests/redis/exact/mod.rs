@@ -12,6 +12,8 @@ fn start() -> Cluster {
     nodes.wait_max = TIMEOUT;
     let cluster = Cluster { nodes: block_on(nodes.started()) };
     cluster.until_all_answer();
+    // A pop does not count an owner that is still catching up after the founding.
+    block_on(cluster.nodes.client_in_sync(TIMEOUT));
     cluster
 }
 
