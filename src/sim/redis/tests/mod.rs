@@ -271,11 +271,12 @@ fn a_read_before_a_write_is_repeated_if_the_owner_of_their_bundle_dies() {
 }
 
 #[test]
-fn a_job_stays_in_its_queue_if_the_owner_dies_while_a_script_takes_it() {
-    for script in [
-        "local job = redis.call('LPOP', KEYS[1]) redis.call('INCR', KEYS[2]) return job",
-        "return redis.call('LMOVE', KEYS[1], KEYS[2], 'LEFT', 'RIGHT')",
-        "local job = redis.call('LPOP', KEYS[1]) if job then redis.call('SADD', KEYS[2], job) end return job",
+fn a_job_stays_in_a_list_if_the_owner_dies_while_a_script_takes_it() {
+    // A popped job returns to its queue. A move is whole, so its job is in the second list alone.
+    for (script, is_moved) in [
+        ("local job = redis.call('LPOP', KEYS[1]) redis.call('INCR', KEYS[2]) return job", false),
+        ("return redis.call('LMOVE', KEYS[1], KEYS[2], 'LEFT', 'RIGHT')", true),
+        ("local job = redis.call('LPOP', KEYS[1]) if job then redis.call('SADD', KEYS[2], job) end return job", false),
     ] {
         let mut cluster = Cluster::start();
         let queue = (0..100).map(|number| format!("{{{number}}}")).find(|tag| cluster.rank(tag) == Some(1)).unwrap();
@@ -286,7 +287,12 @@ fn a_job_stays_in_its_queue_if_the_owner_dies_while_a_script_takes_it() {
         let output = cluster.exchange_while_owner_dies(&queue, &eval, true);
         assert!(output.starts_with("-INCOMPLETE"), "{script}: {output}");
         cluster.rest(20_000_000);
-        assert_eq!(cluster.exchange_slowly(&encode(&format!("LRANGE {queue} 0 -1"))), encode("job next"), "{script}");
+        let mut range = |suffix| cluster.exchange_slowly(&encode(&format!("LRANGE {queue}{suffix} 0 -1")));
+        if is_moved {
+            assert_eq!([range(""), range("taken")], [encode("next"), encode("job")]);
+        } else {
+            assert_eq!(range(""), encode("job next"), "{script}");
+        }
     }
 }
 
