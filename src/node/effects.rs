@@ -102,22 +102,26 @@ impl Effects {
     /// Adds a write to the batch for the owner `to`. Returns false if the write must be sent alone, to stay behind another
     /// such write of its partition. That may be its marker or its stored reply.
     pub fn send_write(&mut self, to: NodeId, partition: Partition, ticket: Ticket, delta: &EncodedDelta) -> bool {
-        let epoch = self.epoch;
-        for send in self.sends.iter_mut().rev().take(SEARCHED_MAX).filter(|send| send.to == to && send.epoch == epoch) {
-            if let Some(batch) = send.message.write_batch_mut() {
-                if batch.add(ticket, partition, delta) {
-                    return true;
-                }
-                break;
-            }
-            if send.message.partition() == partition && send.message.main_body().is_some_and(Body::is_write) {
-                return false;
+        if let Some(message) = self.last_write(to, partition) {
+            let Some(batch) = message.write_batch_mut() else { return false };
+            if batch.add(ticket, partition, delta) {
+                return true;
             }
         }
         let mut batch = WriteBatch::new(ticket);
         batch.add(ticket, partition, delta);
         self.send_level(to, partition, LevelBody::Writes(batch));
         true
+    }
+
+    /// Returns the latest message for `to` that is a batch of writes, or that has a write of `partition`.
+    #[inline]
+    fn last_write(&mut self, to: NodeId, partition: Partition) -> Option<&mut Message> {
+        let (epoch, latest) = (self.epoch, self.sends.iter_mut().rev().take(SEARCHED_MAX));
+        latest.filter(|send| send.to == to && send.epoch == epoch).map(|send| &mut send.message).find(|message| {
+            matches!(message.level(), Some(LevelBody::Writes(_)))
+                || message.partition() == partition && message.main_body().is_some_and(Body::is_write)
+        })
     }
 
     /// Sets the batch's messages aside, so that the next ones can travel together. [`Self::send_together`] takes them back.
@@ -127,8 +131,21 @@ impl Effects {
 
     /// Makes one message for each peer of the writes and acknowledgements of `partition` that were queued since the `earlier`
     /// messages were set aside. It takes the place of its last part, so that it stays behind a reply that a replica must keep.
+    ///
+    /// If a peer gets nothing but one batch of writes, those become one part of the batch that other requests share.
     pub fn send_together(&mut self, earlier: Vec<Outgoing>, partition: Partition) {
-        let later = std::mem::replace(&mut self.sends, earlier);
+        let mut later = std::mem::replace(&mut self.sends, earlier);
+        for at in (0..later.len()).rev() {
+            let to = later[at].to;
+            if later.iter().filter(|send| send.to == to).count() == 1
+                && let Some(batch) = later[at].message.write_batch_mut()
+                && batch.writes.iter().all(|write| write.partition == partition)
+            {
+                let (part, shared) = (batch.join(), self.last_write(to, partition).and_then(Message::write_batch_mut));
+                let is_added = shared.is_some_and(|shared| shared.add_part(part));
+                self.sends.extend(Some(later.remove(at)).filter(|_| !is_added));
+            }
+        }
         let mut parts: Vec<(NodeId, usize, Vec<Body>)> = Vec::new();
         for Outgoing { to, epoch, traffic, message } in later {
             let mut singles = Vec::from_iter(message.singles().into_iter().map(Message::from));

@@ -1,7 +1,7 @@
 //! One message for a batch's writes to an owner, and one for the acknowledgements that they share. Both need cluster version 9.
 //!
-//! Each write keeps a ticket, which it states as an offset from the batch's first. Any node may therefore take a write
-//! out of the batch and treat it as a `Body::Replicate`, or answer it with a `Body::ReplicateAck`.
+//! Each write keeps a ticket, which it states as an offset from the batch's first. Any node may therefore answer a write with a
+//! `Body::ReplicateAck`, or take a [`Part`] out of the batch and treat it as a message of its own.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use smallvec::SmallVec;
 use super::levels::{LevelBody, LevelMessage};
 use super::message::{Body, Kept, PeerMessage, Refusal, Role, Ticket};
 use super::shard_message::Message;
+use super::together::Together;
 use super::{codec, sequence};
 use crate::data::id::Partition;
 use crate::data::mutation::Delta;
@@ -21,6 +22,9 @@ use crate::data::shared_bytes;
 
 /// The number of consecutive tickets that one message covers, and so its most writes.
 pub(crate) const WRITES_MAX: u8 = u128::BITS as u8;
+
+/// The bit of an offset that puts a write into the bundle of the write before it. It needs cluster version 10.
+const CONTINUES: u8 = WRITES_MAX;
 
 type Writes = SmallVec<[Write; 2]>;
 
@@ -37,6 +41,13 @@ pub(crate) struct Write {
     offset: u8,
     pub partition: Partition,
     pub delta: EncodedDelta,
+}
+
+/// One write of a batch, or all writes of a bundle. No node separates the writes of a part.
+#[derive(Clone, Copy)]
+pub(crate) struct Part<'a> {
+    first: Ticket,
+    pub writes: &'a [Write],
 }
 
 /// A delta with its encoding, which the messages to all owners share.
@@ -62,10 +73,48 @@ impl WriteBatch {
 
     /// Adds a write. Returns false if its ticket is out of the batch's range.
     pub fn add(&mut self, ticket: Ticket, partition: Partition, delta: &EncodedDelta) -> bool {
-        let offset = u8::try_from(ticket.wrapping_sub(self.first)).ok().filter(|offset| *offset < WRITES_MAX);
-        let Some(offset) = offset else { return false };
+        let Some(offset) = self.offset_of(ticket) else { return false };
         self.writes.push(Write { offset, partition, delta: delta.clone() });
         true
+    }
+
+    /// Adds all writes of `part`. Returns false, and adds none, if a ticket is out of the batch's range.
+    pub fn add_part(&mut self, part: Part) -> bool {
+        let earlier = self.writes.len();
+        for write in part.writes {
+            let Some(offset) = self.offset_of(write.ticket(part.first)) else {
+                self.writes.truncate(earlier);
+                return false;
+            };
+            self.writes.push(Write { offset: offset | (write.offset & CONTINUES), ..write.clone() });
+        }
+        true
+    }
+
+    fn offset_of(&self, ticket: Ticket) -> Option<u8> {
+        u8::try_from(ticket.wrapping_sub(self.first)).ok().filter(|offset| *offset < WRITES_MAX)
+    }
+
+    /// Makes one part of all writes, which must belong to one partition.
+    pub fn join(&mut self) -> Part<'_> {
+        self.writes.iter_mut().skip(1).for_each(|write| write.offset |= CONTINUES);
+        Part { first: self.first, writes: &self.writes }
+    }
+
+    #[inline]
+    pub fn parts(&self) -> impl Iterator<Item = Part<'_>> {
+        let parts = self.writes.chunk_by(|one, next| next.offset & CONTINUES != 0 && one.partition == next.partition);
+        parts.map(|writes| Part { first: self.first, writes })
+    }
+
+    /// Removes the parts for which `keep` returns false.
+    #[inline]
+    pub fn retain_parts(&mut self, mut keep: impl FnMut(Part) -> bool) {
+        let removed = self.parts().filter(|part| !keep(*part)).flat_map(|part| part.writes);
+        let removed = removed.fold(0, |bits, write| bits | write.bit());
+        if removed != 0 {
+            self.writes.retain(|write| write.bit() & removed == 0);
+        }
     }
 
     pub fn refused(&self, refusal: Refusal) -> SharedAck {
@@ -74,13 +123,29 @@ impl WriteBatch {
     }
 }
 
+impl Part<'_> {
+    pub fn partition(self) -> Partition {
+        self.writes[0].partition
+    }
+
+    /// Returns the part as a message of its own.
+    pub fn alone(self) -> Message {
+        match self.writes {
+            [write] => write.alone(self.first).into(),
+            writes => {
+                Together::message(self.partition(), writes.iter().map(|write| write.alone(self.first).body).collect())
+            }
+        }
+    }
+}
+
 impl Write {
     pub fn bit(&self) -> u128 {
-        1_u128.checked_shl(self.offset.into()).unwrap_or(0)
+        1 << (self.offset & !CONTINUES)
     }
 
     pub fn ticket(&self, first: Ticket) -> Ticket {
-        first.wrapping_add(self.offset.into())
+        first.wrapping_add((self.offset & !CONTINUES).into())
     }
 
     /// Returns the write as a message of its own.
@@ -199,5 +264,22 @@ mod tests {
             lanes.push((refusal.partition().0 % 3, Vec::from_iter(ack.tickets())));
         }
         assert_eq!(lanes, [(0, vec![300]), (1, vec![301, 427]), (2, vec![305])]);
+    }
+
+    #[test]
+    fn a_bundle_enters_and_leaves_a_batch_whole() {
+        let (key, made) = (Key::new("k"), Hlc(5));
+        let delta = Arc::new(Delta { key, op_id: None, remember: false, made, basis: None, mutations: Vec::new() });
+        let (mut batch, delta) = (WriteBatch::new(100), EncodedDelta::new(delta, Bytes::copy_from_slice));
+        for (tickets, fits) in [(100..101, true), (101..104, true), (227..229, false), (226..228, true)] {
+            let mut bundle = WriteBatch::new(tickets.start);
+            tickets.for_each(|ticket| assert!(bundle.add(ticket, Partition(1), &delta)));
+            assert_eq!(batch.add_part(bundle.join()), fits);
+        }
+        let mut batch: WriteBatch = codec::decode(&codec::encode(&batch), usize::MAX).unwrap();
+        assert_eq!(Vec::from_iter(batch.writes.iter().map(|write| write.offset)), [0, 1, 130, 131, 126, 255]);
+        assert_eq!(Vec::from_iter(batch.parts().map(|part| part.alone().data_bodies().len())), [1, 3, 2]);
+        batch.retain_parts(|part| part.writes.len() != 3);
+        assert_eq!(Vec::from_iter(batch.refused(Refusal::Syncing).tickets()), [100, 226, 227]);
     }
 }

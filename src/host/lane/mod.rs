@@ -67,7 +67,7 @@ use additions::Additions;
 use admit::{Admission, RunningRequest};
 use background::Background;
 use observer::{Cause, Observer};
-use prefetch::{Prefetch, Waiting};
+use prefetch::{Miss, Prefetch, Waiting};
 
 /// Limits on the inputs (each peer message counts as one) and the duration of a batch. They bound latency: no input is
 /// answered until the whole batch is done, and other tasks on the thread also wait for it.
@@ -456,17 +456,16 @@ impl Lane {
             if let Some(batch) = received.message.write_batch_mut() {
                 let first = batch.first;
                 self.taken += batch.writes.len().saturating_sub(1);
-                // A write that must wait for the disk leaves its batch.
-                batch.writes.retain(|write| {
-                    let key = Some(&write.delta.key);
-                    let miss = self.find_miss(key, |shard| shard.replica().message_extents(&write.alone(first).body));
-                    let Some(miss) = miss else { return true };
-                    let alone = Received { from, epoch, arrived_us, message: write.alone(first).into() };
-                    self.park(
-                        miss,
-                        Waiting::Message(alone, None),
-                        std::mem::take(&mut frame_bytes).max(write.delta.bytes()),
-                    );
+                // A part that must wait for the disk leaves its batch.
+                batch.retain_parts(|part| {
+                    let misses = part.writes.iter().filter_map(|write| {
+                        let key = Some(&write.delta.key);
+                        self.find_miss(key, |shard| shard.replica().message_extents(&write.alone(first).body))
+                    });
+                    let Some(miss) = misses.reduce(Miss::and) else { return true };
+                    let alone = Received { from, epoch, arrived_us, message: part.alone() };
+                    let bytes = part.writes.iter().map(|write| write.delta.bytes()).sum();
+                    self.park(miss, Waiting::Message(alone, None), std::mem::take(&mut frame_bytes).max(bytes));
                     false
                 });
             } else if let Some(miss) = self.find_message_miss(&received.message) {

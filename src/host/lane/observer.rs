@@ -29,7 +29,7 @@ use crate::wire::message::{Body, Role, Ticket};
 use crate::wire::shard_message::Message;
 use crate::wire::trace::{TraceContext, TracedTicket};
 use crate::wire::unit::Action;
-use crate::wire::write_batch::{Write, WriteBatch};
+use crate::wire::write_batch::{Part, WriteBatch};
 
 /// The most requests, and the most messages to peers, that one lane traces at a time.
 const OPEN_MAX: usize = 1_024;
@@ -245,18 +245,21 @@ impl Observer {
         if self.op_ids.is_empty() {
             return;
         }
-        let is_traced = |write: &Write| write.delta.op_id.is_some_and(|op_id| self.op_ids.contains_key(&op_id));
+        let is_traced = |part: &Part| {
+            part.writes.iter().any(|write| write.delta.op_id.is_some_and(|op_id| self.op_ids.contains_key(&op_id)))
+        };
         for send in std::mem::take(sends) {
             let Some(LevelBody::Writes(batch)) = send.message.level() else {
                 sends.push(send);
                 continue;
             };
-            for run in batch.writes.chunk_by(|one, next| !is_traced(one) && !is_traced(next)) {
+            for run in Vec::from_iter(batch.parts()).chunk_by(|one, next| !is_traced(one) && !is_traced(next)) {
                 let message = if is_traced(&run[0]) {
-                    Message::from(run[0].alone(batch.first))
+                    run[0].alone()
                 } else {
-                    let body = LevelBody::Writes(WriteBatch { first: batch.first, writes: run.into() });
-                    Message::from(LevelMessage { partition: run[0].partition, body })
+                    let writes = run.iter().flat_map(|part| part.writes).cloned().collect();
+                    let body = LevelBody::Writes(WriteBatch { first: batch.first, writes });
+                    Message::from(LevelMessage { partition: run[0].partition(), body })
                 };
                 sends.push(Outgoing { to: send.to, epoch: send.epoch, traffic: send.traffic, message });
             }

@@ -84,6 +84,14 @@ pub(super) struct Prefetch {
     sampler: Sampler,
 }
 
+impl Miss {
+    /// Returns the reason to park an input that has both misses. The input waits behind this miss's key.
+    pub(super) fn and(mut self, other: Self) -> Self {
+        self.extents.extend(other.extents);
+        self
+    }
+}
+
 impl Prefetch {
     pub(super) fn new() -> Self {
         // A node starts with empty caches.
@@ -125,10 +133,7 @@ impl Lane {
                 let Body::Replicate { delta, .. } = body else { return None };
                 self.find_miss(Some(&delta.key), |shard| shard.replica().message_extents(body))
             });
-            return misses.reduce(|mut all, miss| {
-                all.extents.extend(miss.extents);
-                all
-            });
+            return misses.reduce(Miss::and);
         }
         let Message::Data { message: data, .. } = message else {
             // The step of a serial unit must not wait, because the unit blocks its partition.

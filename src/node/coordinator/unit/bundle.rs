@@ -262,7 +262,7 @@ impl Coordinator {
         running.receipt = receipt.unwrap_or(running.receipt);
         let Some((_, first)) = writes.first() else { return self.finish(cx, running, Ok(reply)) };
         let (partition, records) = (running.partition, records(cx, &running, &writes, kept));
-        // One write is whole by itself, and can share a message with those of other requests.
+        // One write is whole by itself.
         let is_joined = writes.len() + records.len() > 1
             && cx.view.has(Capability::WholeBundles)
             && cx.options.planted != InjectedBug::RemovalsOvertakeCopies;

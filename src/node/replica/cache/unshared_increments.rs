@@ -182,7 +182,7 @@ impl UnsharedIncrements {
         }
     }
 
-    /// Replaces each batch that must bring increments by its single writes, because only those can carry a list.
+    /// Replaces each batch that must bring increments by its parts, because only those can carry a list.
     fn split_batches(&self, sends: &mut Vec<Outgoing>) {
         for at in (0..sends.len()).rev() {
             let Outgoing { to, epoch, traffic, ref message } = sends[at];
@@ -190,9 +190,12 @@ impl UnsharedIncrements {
                 self.lists.get(&write.partition).is_some_and(|list| list.is_due_for(to, self.now_us))
                     && has_counter(&write.delta)
             };
-            if matches!(message.level(), Some(LevelBody::Writes(batch)) if batch.writes.iter().any(needs_list)) {
-                let singles = message.singles().into_iter();
-                sends.splice(at..=at, singles.map(|single| Outgoing { to, epoch, traffic, message: single.into() }));
+            if let Some(LevelBody::Writes(batch)) = message.level()
+                && batch.writes.iter().any(needs_list)
+            {
+                let parts =
+                    Vec::from_iter(batch.parts().map(|part| Outgoing { to, epoch, traffic, message: part.alone() }));
+                sends.splice(at..=at, parts);
             }
         }
     }
