@@ -2,7 +2,7 @@
 //!
 //! Clients increment a key, and a client that receives the reply 1 sets its TTL. After the last window has passed, the
 //! key must be gone. A key is exempt if a client has seen an error in the window that never ends: that client may have
-//! missed the reply 1, or its `EXPIRE` may have failed.
+//! missed the reply 1, or its `EXPIRE` may have failed. An `EXPIRE` also fails if it runs across a network partition from the increment.
 //!
 //! In a run without faults, only one client may receive the reply 1 in each window after the first.
 
@@ -36,6 +36,7 @@ pub(crate) fn check(world: &World, objects: &Objects) -> Result<(), String> {
         let (from_us, to_us) = endless_window(world, key, object, &calls);
         let is_exempt = |call: &&Call| {
             world.exempts(Exemption::LimiterWithoutTtl, call, call.end != End::Acked || call.tries > 1)
+                || world.exempts(Exemption::LimiterWithoutTtl, call, misses_its_increment(call, &calls))
                 || world.exempts(Exemption::WrongClock, call, world.clock_error_ms(0) > SKEW_MS_MAX)
                 || world.exempts(Exemption::SurvivorWithoutTtl, call, overtakes_expiry(world, call, &calls))
                 || has_clock_leapt(world, to_us)
@@ -53,6 +54,17 @@ pub(crate) fn check(world: &World, objects: &Objects) -> Result<(), String> {
 
 fn is_clean(call: &Call) -> bool {
     call.end == End::Acked && call.tries == 1 && call.receipt.as_ref().is_some_and(|receipt| !receipt.is_degraded())
+}
+
+/// Returns true if `call` is an `EXPIRE` that has replied 0, and that shares no node with the increment that started the window.
+/// Only sloppy quorums on two sides of a network partition can miss each other in that way.
+fn misses_its_increment(call: &Call, calls: &[&Call]) -> bool {
+    let starts = calls.iter().filter(|start| start.reply == Some(Reply::Integer(1)) && start.ended_us <= call.begun_us);
+    let start = starts.max_by_key(|start| start.ended_us).and_then(|start| start.receipt.as_ref());
+    let Some((own, theirs)) = call.receipt.as_ref().zip(start) else { return false };
+    call.reply == Some(Reply::Bool(false))
+        && (own.is_degraded() || theirs.is_degraded())
+        && own.acks.iter().all(|ack| theirs.acks.iter().all(|other| other.node != ack.node))
 }
 
 /// Returns true if `call` has added to a generation after its expiry, by the coordinator's clock, while another node was
