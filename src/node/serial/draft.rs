@@ -172,12 +172,16 @@ impl Draft {
         let mut first = row.read(&self.execute(cx, Request::new(row.key.clone(), Op::Get))?);
         let Some(op_id) = request.op_id.filter(|_| first.is_none()) else { return Ok(first) };
         let unknown = || StoredReply { result: Err(reply_lost()), unchanged: true, place: None };
-        if !self.knows(cx, op_id)? {
+        let is_known = self.knows(cx, op_id)?;
+        // An attempt that changed nothing has left a stored reply, but no operation ID.
+        if (is_known || !request.fresh)
+            && let Some(old) = ReplyRow::of_version_7(request)
+        {
+            first = old.read(&self.execute(cx, Request::new(old.key.clone(), Op::Get))?);
+        }
+        if !is_known && first.is_none() {
             let Attempt::Resent { since_us } = attempt else { return Ok(None) };
             return Ok((!cx.replica.knows_serial_ids(self.partition, since_us)).then(unknown));
-        }
-        if let Some(old) = ReplyRow::of_version_7(request) {
-            first = old.read(&self.execute(cx, Request::new(old.key.clone(), Op::Get))?);
         }
         let recorded = Replica::recorded_reply(cx.overlay, self.partition, op_id)?;
         first = first.or_else(|| StoredReply::decode(&recorded?.1, row.fingerprint));

@@ -245,6 +245,18 @@ fn a_retry_after_the_finalization_gets_the_reply_from_before_it() {
     }
 }
 
+#[test]
+fn a_serial_write_that_changed_nothing_before_the_finalization_does_not_run_again() {
+    let (mut cluster, terms) = (Cluster::new(), Terms { serial: Some(true), ..Terms::default() });
+    cluster.set_version(7);
+    let delete = named(&mut cluster, Op::Delete);
+    assert_eq!(cluster.call(1, delete.clone(), terms.clone()).0.result, Ok(Reply::Bool(false)));
+    cluster.set_version(8);
+    cluster.run(0, "k", put("later"));
+    assert_eq!(cluster.call(1, delete, terms).0.result, Ok(Reply::Bool(false)));
+    assert_eq!(cluster.run(0, "k", Op::Get), text("later"));
+}
+
 /// A hint that was rebuilt from rows carries no operation ID. Its receiver must fetch the ID, or it could apply a retry
 /// a second time.
 #[test]
