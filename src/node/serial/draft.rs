@@ -172,14 +172,11 @@ impl Draft {
         let mut first = row.read(&self.execute(cx, Request::new(row.key.clone(), Op::Get))?);
         let Some(op_id) = request.op_id.filter(|_| first.is_none()) else { return Ok(first) };
         let unknown = || StoredReply { result: Err(reply_lost()), unchanged: true, place: None };
-        let is_known = self.knows(cx, op_id)?;
         // An attempt that changed nothing has left a stored reply, but no operation ID.
-        if (is_known || !request.fresh)
-            && let Some(old) = ReplyRow::of_version_7(request)
-        {
+        if let Some(old) = ReplyRow::of_version_7(request) {
             first = old.read(&self.execute(cx, Request::new(old.key.clone(), Op::Get))?);
         }
-        if !is_known && first.is_none() {
+        if first.is_none() && !self.knows(cx, op_id)? {
             let Attempt::Resent { since_us } = attempt else { return Ok(None) };
             return Ok((!cx.replica.knows_serial_ids(self.partition, since_us)).then(unknown));
         }
