@@ -292,7 +292,7 @@ impl<'a> Sorted<'a> {
         for message in messages {
             let mut rest = Some(message);
             while let Some(mut message) = rest {
-                rest = message.split_off_other_lanes(|partition| self.map.lane_of(partition));
+                rest = message.split_off_others(|partition| self.map.lane_of(partition));
                 let share = &mut self.by_lane[self.map.lane_of(message.partition())];
                 share.bytes += each_bytes + decoded_bytes(&message);
                 share.messages.push(message);

@@ -128,6 +128,10 @@ impl Part<'_> {
         self.writes[0].partition
     }
 
+    pub fn is_bundle(self) -> bool {
+        self.writes.len() > 1
+    }
+
     /// Returns the part as a message of its own.
     pub fn alone(self) -> Message {
         match self.writes {
@@ -189,15 +193,15 @@ impl Message {
         }
     }
 
-    /// Moves the writes that belong to other lanes than this message into a new one, which may have to be split again. A
-    /// receiver's lanes need not divide the partitions as the sender's do.
+    /// Moves the writes that belong to another group than this message into a new one, which may have to be split again. For
+    /// example, a receiver's lanes need not divide the partitions as the sender's do.
     #[inline]
-    pub fn split_off_other_lanes<L: PartialEq>(&mut self, lane_of: impl Fn(Partition) -> L) -> Option<Self> {
+    pub fn split_off_others<G: PartialEq>(&mut self, group_of: impl Fn(Partition) -> G) -> Option<Self> {
         let partition = self.partition();
-        let (batch, lane) = (self.write_batch_mut()?, lane_of(partition));
-        let partition = batch.writes.iter().map(|write| write.partition).find(|other| lane_of(*other) != lane)?;
+        let (batch, group) = (self.write_batch_mut()?, group_of(partition));
+        let partition = batch.writes.iter().map(|write| write.partition).find(|other| group_of(*other) != group)?;
         let (own, writes): (Writes, Writes) =
-            batch.writes.drain(..).partition(|write| lane_of(write.partition) == lane);
+            batch.writes.drain(..).partition(|write| group_of(write.partition) == group);
         batch.writes = own;
         Some(LevelMessage { partition, body: LevelBody::Writes(WriteBatch { first: batch.first, writes }) }.into())
     }
@@ -258,7 +262,7 @@ mod tests {
         assert_eq!(rest, Some(sent));
         let mut lanes = Vec::new();
         while let Some(mut message) = rest {
-            rest = message.split_off_other_lanes(|partition| partition.0 % 3);
+            rest = message.split_off_others(|partition| partition.0 % 3);
             let refusal = message.refused("n", Refusal::Syncing).unwrap();
             let Some(LevelBody::Acknowledged(ack)) = refusal.level() else { panic!("{refusal:?}") };
             lanes.push((refusal.partition().0 % 3, Vec::from_iter(ack.tickets())));

@@ -67,7 +67,7 @@ use additions::Additions;
 use admit::{Admission, RunningRequest};
 use background::Background;
 use observer::{Cause, Observer};
-use prefetch::{Miss, Prefetch, Waiting};
+use prefetch::{Prefetch, Waiting};
 
 /// Limits on the inputs (each peer message counts as one) and the duration of a batch. They bound latency: no input is
 /// answered until the whole batch is done, and other tasks on the thread also wait for it.
@@ -458,11 +458,11 @@ impl Lane {
                 self.taken += batch.writes.len().saturating_sub(1);
                 // A part that must wait for the disk leaves its batch.
                 batch.retain_parts(|part| {
-                    let misses = part.writes.iter().filter_map(|write| {
+                    let miss = self.find_writes_miss(part.partition(), part.writes, |lane, write| {
                         let key = Some(&write.delta.key);
-                        self.find_miss(key, |shard| shard.replica().message_extents(&write.alone(first).body))
+                        lane.find_miss(key, |shard| shard.replica().message_extents(&write.alone(first).body))
                     });
-                    let Some(miss) = misses.reduce(Miss::and) else { return true };
+                    let Some(miss) = miss else { return true };
                     let alone = Received { from, epoch, arrived_us, message: part.alone() };
                     let bytes = part.writes.iter().map(|write| write.delta.bytes()).sum();
                     self.park(miss, Waiting::Message(alone, None), std::mem::take(&mut frame_bytes).max(bytes));

@@ -85,7 +85,7 @@ impl Lane {
     /// Groups messages into frames by peer and stream.
     fn pack(&mut self, sends: &mut Vec<Outgoing>) -> VecDeque<Frame> {
         let mut frames: VecDeque<Frame> = VecDeque::new();
-        let (count, streams) = (sends.len(), Streams::of(sends));
+        let (streams, count) = (Streams::of(sends), sends.len());
         for (at, send) in sends.drain(..).enumerate() {
             let mut bytes = encoded_size(&send.message);
             let mut route = streams.route(&send, bytes);

@@ -1,7 +1,8 @@
 //! Keeps disk reads off the lane: an input whose rows are not cached is parked while a blocking thread loads them.
 //!
 //! The thread only fills the store's cache. The shard then runs the input as if it had arrived late, so a prefetch
-//! cannot change a result. Later inputs for the same key wait behind a parked one.
+//! cannot change a result. Later inputs for the same key wait behind a parked one. Behind a parked bundle wait all writes of
+//! its partition, because a later write may repeat a part of it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use super::Lane;
 use super::background::Done;
 use super::key_queues::KeyQueues;
 use crate::data::clock::Now;
+use crate::data::id::Partition;
 use crate::data::op::{Key, Request};
 use crate::data::path::key_hash;
 use crate::host::clock;
@@ -20,11 +22,9 @@ use crate::node::event::{Event, News, OwnPage, Received};
 use crate::node::replica::Overlay;
 use crate::node::shard::Shard;
 use crate::storage::{Extent, Storage, StoreError};
-use crate::wire::levels::LevelBody;
 use crate::wire::message::Body;
 use crate::wire::serial::{SerialBody, Task};
 use crate::wire::shard_message::Message;
-use crate::wire::together::Together;
 use crate::wire::trace::TracedTicket;
 
 /// The most loads that one lane runs at once.
@@ -52,6 +52,13 @@ pub(super) struct Miss {
     key: u64,
     /// Empty if the input only has to stay behind an earlier one.
     extents: Vec<Extent>,
+}
+
+impl Miss {
+    fn and(mut self, other: Self) -> Self {
+        self.extents.extend(other.extents);
+        self
+    }
 }
 
 /// Chooses the inputs that are checked against the cache.
@@ -84,19 +91,22 @@ pub(super) struct Prefetch {
     sampler: Sampler,
 }
 
-impl Miss {
-    /// Returns the reason to park an input that has both misses. The input waits behind this miss's key.
-    pub(super) fn and(mut self, other: Self) -> Self {
-        self.extents.extend(other.extents);
-        self
-    }
-}
-
 impl Prefetch {
     pub(super) fn new() -> Self {
         // A node starts with empty caches.
         let sampler = Sampler { checks_left: CHECKS_AFTER_WAIT, next_us: 0 };
         Self { parked: KeyQueues::new(), loads: BTreeMap::new(), running: 0, sampler }
+    }
+
+    /// Moves the `miss` of a bundle, and any write behind a parked bundle, into one queue for their partition.
+    #[inline]
+    fn keep_bundles_ahead(&self, partition: Partition, is_bundle: bool, miss: Option<Miss>) -> Option<Miss> {
+        let key = !u64::from(partition.0);
+        if is_bundle && miss.is_some() || !self.parked.is_empty() && self.parked.has_key(key) {
+            Some(Miss { key, extents: miss.map_or_else(Vec::new, |miss| miss.extents) })
+        } else {
+            miss
+        }
     }
 }
 
@@ -125,15 +135,31 @@ impl Lane {
         (!extents.is_empty() || parked.has_key(key)).then_some(Miss { key, extents })
     }
 
+    /// Like [`Lane::find_miss`], for one write or all writes of a bundle. `find` returns the miss of each.
+    #[inline]
+    pub(super) fn find_writes_miss<W>(
+        &mut self,
+        partition: Partition,
+        writes: &[W],
+        mut find: impl FnMut(&mut Self, &W) -> Option<Miss>,
+    ) -> Option<Miss> {
+        let mut misses = writes.iter().filter_map(|write| find(self, write));
+        let miss = misses.next().map(|first| misses.fold(first, Miss::and));
+        self.prefetch.keep_bundles_ahead(partition, writes.len() > 1, miss)
+    }
+
     /// Like [`Lane::find_miss`], for a peer's message.
     #[inline]
     pub(super) fn find_message_miss(&mut self, message: &Message) -> Option<Miss> {
-        if let Some(LevelBody::Together(Together { bodies, .. })) = message.level() {
-            let misses = bodies.iter().filter_map(|body| {
-                let Body::Replicate { delta, .. } = body else { return None };
-                self.find_miss(Some(&delta.key), |shard| shard.replica().message_extents(body))
+        if message.main_body().is_some_and(|body| matches!(body, Body::Replicate { .. } | Body::Repair { .. })) {
+            return self.find_writes_miss(message.partition(), message.data_bodies(), |lane, body| {
+                let key = match body {
+                    Body::Replicate { delta, .. } => &delta.key,
+                    Body::Repair { key, .. } => key,
+                    _ => return None,
+                };
+                lane.find_miss(Some(key), |shard| shard.replica().message_extents(body))
             });
-            return misses.reduce(Miss::and);
         }
         let Message::Data { message: data, .. } = message else {
             // The step of a serial unit must not wait, because the unit blocks its partition.
@@ -151,8 +177,7 @@ impl Lane {
         };
         let key = match &data.body {
             Body::Forward { request, .. } => Some(&request.key),
-            Body::Read { key, .. } | Body::Repair { key, .. } => Some(key),
-            Body::Replicate { delta, .. } => Some(&delta.key),
+            Body::Read { key, .. } => Some(key),
             Body::Scan { .. } => None,
             _ => return None,
         };
@@ -257,11 +282,30 @@ fn thread_waits() -> libc::c_long {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data::id::NodeId;
+    use crate::wire::together::Together;
 
     /// Returns how many of 100,000 inputs are checked, at a cost of 5 µs each.
     fn checked(mut sampler: Sampler, interval_us: u64) -> usize {
         let times = (0..100_000).map(|number| number * interval_us);
         times.filter(|now_us| sampler.is_due(*now_us).then(|| sampler.charge(*now_us, 5)).is_some()).count()
+    }
+
+    #[test]
+    fn the_writes_of_a_partition_wait_behind_its_parked_bundle() {
+        let (mut prefetch, miss) = (Prefetch::new(), |key| Some(Miss { key, extents: Vec::new() }));
+        let queue = |prefetch: &Prefetch, partition, is_bundle, miss| {
+            prefetch.keep_bundles_ahead(Partition(partition), is_bundle, miss).map(|miss| miss.key)
+        };
+        assert_eq!([queue(&prefetch, 1, true, None), queue(&prefetch, 1, false, miss(7))], [None, Some(7)]);
+        let bundle = queue(&prefetch, 1, true, miss(7)).unwrap();
+        let message = Together::message(Partition(1), Vec::new());
+        let received = Received { from: NodeId(1), epoch: 1, arrived_us: 0, message };
+        prefetch.parked.push(bundle, Waiting::Message(received, None), 1, 0);
+        for (is_bundle, miss) in [(false, None), (false, miss(8)), (true, None)] {
+            assert_eq!(queue(&prefetch, 1, is_bundle, miss), Some(bundle));
+        }
+        assert_eq!(queue(&prefetch, 2, false, None), None);
     }
 
     #[test]

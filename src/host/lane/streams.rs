@@ -21,6 +21,7 @@ use crate::wire::shard_message::Message;
 pub(super) const LARGE_CLASS: Class = Class::Transfer;
 
 /// Later writes may overtake a write above this size. They never overtake a bundle's message, because they may rest on a part of it.
+/// A large write therefore stays on the foreground stream if its batch has a bundle of its partition.
 const LARGE_WRITE_BYTES: usize = bundle::BYTES_MAX;
 
 /// The streams of one batch's messages.
@@ -30,29 +31,28 @@ pub(crate) struct Streams {
 }
 
 impl Streams {
-    pub fn of(sends: &[Outgoing]) -> Self {
+    /// Also splits each shared message whose writes need two streams.
+    pub fn of(sends: &mut Vec<Outgoing>) -> Self {
         let writes = sends.iter().filter(|send| send.traffic == Traffic::Foreground && is_write(&send.message));
         let large =
             writes.filter(|send| send.message.body().is_some() && encoded_size(&send.message) > LARGE_WRITE_BYTES);
-        let mut streams = Self { large_writes: large.map(|send| (send.to, send.message.partition())).collect_tree() };
-        // A shared message takes the writes of its other partitions along, and their further writes must stay behind it.
-        let mut known = 0;
-        while known < streams.large_writes.len() {
-            known = streams.large_writes.len();
-            for send in sends {
-                if streams.follows_large_write(send.to, &send.message) {
-                    streams
-                        .large_writes
-                        .extend(written_partitions(&send.message).map(|partition| (send.to, partition)));
+        let mut large_writes: BTreeSet<_> = large.map(|send| (send.to, send.message.partition())).collect_tree();
+        if !large_writes.is_empty() {
+            large_writes.retain(|(to, partition)| {
+                !sends.iter().any(|send| send.to == *to && has_bundle(&send.message, *partition))
+            });
+            for at in (0..sends.len()).rev() {
+                let Outgoing { to, epoch, traffic, ref mut message } = sends[at];
+                if let Some(message) = message.split_off_others(|partition| large_writes.contains(&(to, partition))) {
+                    sends.insert(at + 1, Outgoing { to, epoch, traffic, message });
                 }
             }
         }
-        streams
+        Self { large_writes }
     }
 
     fn follows_large_write(&self, to: NodeId, message: &Message) -> bool {
-        !self.large_writes.is_empty()
-            && written_partitions(message).any(|partition| self.large_writes.contains(&(to, partition)))
+        self.large_writes.contains(&(to, message.partition())) && is_write(message)
     }
 
     /// Returns the stream of a message whose estimated size is `bytes`.
@@ -77,9 +77,12 @@ fn is_write(message: &Message) -> bool {
         || matches!(message.level(), Some(LevelBody::Writes(_)))
 }
 
-fn written_partitions(message: &Message) -> impl Iterator<Item = Partition> {
-    let shared = if let Some(LevelBody::Writes(batch)) = message.level() { &batch.writes[..] } else { &[] };
-    shared.iter().map(|write| write.partition).chain(is_write(message).then(|| message.partition()))
+fn has_bundle(message: &Message, partition: Partition) -> bool {
+    match message.level() {
+        Some(LevelBody::Writes(batch)) => batch.parts().any(|part| part.partition() == partition && part.is_bundle()),
+        Some(LevelBody::Together(_)) => message.partition() == partition && is_write(message),
+        _ => false,
+    }
 }
 
 /// Returns true for the messages whose delay would make a healthy node seem to have failed.
@@ -104,6 +107,7 @@ mod tests {
     use crate::wire::write_batch::{EncodedDelta, WriteBatch};
 
     const SMALL: Route = Route::Class(Class::Foreground);
+    const LARGE: Route = Route::LargeWrites;
 
     fn data(partition: u16, body: Body) -> Message {
         PeerMessage { partition: Partition(partition), body }.into()
@@ -118,10 +122,22 @@ mod tests {
         data(partition, Body::Replicate { ticket: 7, delta: delta(bytes), role: Role::Owner, sync: false })
     }
 
-    fn routes<const N: usize>(messages: [Message; N]) -> [Route; N] {
-        let sends = messages.map(|message| Outgoing { to: NodeId(1), epoch: 1, traffic: Traffic::Foreground, message });
-        let streams = Streams::of(&sends);
-        sends.map(|send| streams.route(&send, encoded_size(&send.message)))
+    /// Returns a shared message with one write for each of `partitions`.
+    fn shared(partitions: &[u16]) -> Message {
+        let (mut batch, delta) = (WriteBatch::new(0), EncodedDelta::new(delta(1), bytes::Bytes::copy_from_slice));
+        assert!(partitions.iter().zip(0..).all(|(number, ticket)| batch.add(ticket, Partition(*number), &delta)));
+        LevelMessage { partition: Partition(partitions[0]), body: LevelBody::Writes(batch) }.into()
+    }
+
+    fn large() -> Message {
+        write(0, 2 * LARGE_WRITE_BYTES)
+    }
+
+    fn routes<const N: usize>(messages: [Message; N]) -> Vec<Route> {
+        let outgoing = |message| Outgoing { to: NodeId(1), epoch: 1, traffic: Traffic::Foreground, message };
+        let mut sends = Vec::from(messages.map(outgoing));
+        let streams = Streams::of(&mut sends);
+        sends.iter().map(|send| streams.route(send, encoded_size(&send.message))).collect()
     }
 
     #[test]
@@ -130,16 +146,26 @@ mod tests {
             let request = Request::new(Key::new("k"), Op::SetAdd { members: vec![vec![0; bytes].into()] });
             data(0, Body::Forward { ticket: 7, request })
         };
-        let shared = |partitions: [u16; 2]| {
-            let (mut batch, delta) = (WriteBatch::new(0), EncodedDelta::new(delta(1), bytes::Bytes::copy_from_slice));
-            assert!(partitions.iter().all(|number| batch.add((*number).into(), Partition(*number), &delta)));
-            LevelMessage { partition: Partition(partitions[0]), body: LevelBody::Writes(batch) }.into()
-        };
-        let large = || write(0, 2 * LARGE_WRITE_BYTES);
-        assert_eq!(routes([write(0, 1), large(), shared([1, 0]), forward(LARGE_BYTES)]), [Route::LargeWrites; 4]);
-        assert_eq!(routes([shared([2, 1]), shared([1, 0]), write(2, 1), large()]), [Route::LargeWrites; 4]);
-        assert_eq!(routes([large(), write(1, 1), shared([1, 2]), forward(1)])[1..], [SMALL; 3]);
+        assert_eq!(routes([write(0, 1), large(), shared(&[0, 0]), forward(LARGE_BYTES)]), [LARGE; 4]);
+        assert_eq!(routes([shared(&[1, 0, 2]), write(2, 1), large()]), [SMALL, LARGE, SMALL, LARGE]);
+        assert_eq!(routes([shared(&[0, 1]), large()]), [LARGE, SMALL, LARGE]);
+        assert_eq!(routes([large(), write(1, 1), shared(&[1, 2]), forward(1)])[1..], [SMALL; 3]);
         assert_eq!(routes([write(0, 1)]), [SMALL]);
+    }
+
+    #[test]
+    fn a_bundle_never_takes_the_stream_that_later_writes_overtake() {
+        let bundle = |partition| {
+            let mut message = shared(&[partition; 2]);
+            let alone = message.write_batch_mut().unwrap().join().alone();
+            [message, alone]
+        };
+        for message in bundle(0) {
+            assert_eq!(routes([write(0, 1), large(), message]), [SMALL; 3]);
+        }
+        for message in bundle(1) {
+            assert_eq!(routes([large(), message]), [LARGE, SMALL]);
+        }
     }
 
     #[test]

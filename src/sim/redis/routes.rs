@@ -4,8 +4,8 @@ use crate::host::lane::outbound::encoded_size;
 use crate::host::lane::streams::Streams;
 use crate::node::effects::Outgoing;
 
-/// Returns the priority of the stream of each message of one batch.
-pub(crate) fn stream_priorities(sends: &[Outgoing]) -> Vec<i32> {
+/// Splits the messages of one batch as the host does, and returns the priority of the stream of each.
+pub(crate) fn stream_priorities(sends: &mut Vec<Outgoing>) -> Vec<i32> {
     let streams = Streams::of(sends);
     sends.iter().map(|send| streams.route(send, encoded_size(&send.message)).priority()).collect()
 }

@@ -28,8 +28,8 @@ pub(super) struct Packet {
 
 impl World {
     /// Sends the messages of one batch of a node's lane.
-    pub(super) fn send_all(&mut self, sender: (usize, usize), sends: Vec<Outgoing>) {
-        let priorities = if self.plan.has_limited_links() { stream_priorities(&sends) } else { Vec::new() };
+    pub(super) fn send_all(&mut self, sender: (usize, usize), mut sends: Vec<Outgoing>) {
+        let priorities = if self.plan.has_limited_links() { stream_priorities(&mut sends) } else { Vec::new() };
         for (index, send) in sends.into_iter().enumerate() {
             self.send(sender, send, priorities.get(index).copied());
         }
@@ -101,7 +101,7 @@ impl World {
         if !self.nodes[to].is_running() {
             return self.bounce(from, to);
         }
-        if let Some(message) = message.split_off_other_lanes(|partition| self.nodes[to].lane_of(partition)) {
+        if let Some(message) = message.split_off_others(|partition| self.nodes[to].lane_of(partition)) {
             self.deliver(Packet { from, store, epoch, process, to, message });
         }
         let (sender, node) = (self.nodes[from].id, &self.nodes[to]);
