@@ -64,6 +64,11 @@ def program(language: str, folder: Path, config: pytest.Config) -> tuple[list[st
     return [config.getoption("--go-build") / "goroot/bin/go", "run", source], HERE / "go"
 
 
+def sees_a_peer_down(port: int) -> bool:
+    with redis.Redis(HOST, port, protocol=2) as node:
+        return any(peer["is_sdown"] for peer in node.sentinel_sentinels("mymaster"))
+
+
 @pytest.mark.parametrize("language", ["python", "javascript", "java", "go"])
 def test_the_example_needs_every_owner(
     language: str, faulty_cluster: Cluster, tmp_path: Path, pytestconfig: pytest.Config
@@ -81,7 +86,8 @@ def test_the_example_needs_every_owner(
         assert n1.get("colour") == b"blue"
 
         faulty_cluster.cli("faults", "kill", "n3")
-        wait_until(lambda: any(peer["is_sdown"] for peer in n1.sentinel_sentinels("mymaster")), "n3 is down")
+        # Either node may coordinate the write, and one that has not noticed the kill replies TIMEOUT.
+        wait_until(lambda: all(map(sees_a_peer_down, faulty_cluster.ports[:2])), "n3 is down")
         assert n1.set("colour", "red"), "the default level needs only two owners"
         refused = run()
         assert refused.returncode != 0 and "NOREPLICAS" in refused.stderr, refused.stderr
