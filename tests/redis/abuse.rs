@@ -104,7 +104,7 @@ fn noise_gets_errors_and_harms_no_node() {
 
 #[test]
 fn sizes_over_the_limits() {
-    let cluster = Cluster::start("");
+    let cluster = Cluster::shared();
     keep(&cluster, "sizes");
     let key_limit = 32 << 10;
     let value_limit = 8 << 20;
@@ -149,7 +149,7 @@ fn sizes_over_the_limits() {
 
 #[test]
 fn large_values_do_not_starve_other_clients() {
-    let cluster = Cluster::start("");
+    let cluster = Cluster::shared();
     keep(&cluster, "beside");
     let asked = encode(&["SET", "beside:large", &"v".repeat(8 << 20)]);
     std::thread::scope(|scope| {

@@ -117,7 +117,7 @@ fn a_wait_ends_with_its_client_or_its_rights() {
 
 #[test]
 fn an_element_whose_reply_was_not_written_is_put_back() {
-    let cluster = Cluster::start("");
+    let cluster = Cluster::shared();
     let mut admin = cluster.patient(1);
     // The reply exceeds the socket's buffers, and the client does not read it.
     let element = "x".repeat(7 << 20);

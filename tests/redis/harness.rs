@@ -33,8 +33,6 @@ pub struct Cluster {
 
 impl Cluster {
     /// Returns the cluster shared by tests that use their own key prefixes. It runs until the test program exits.
-    ///
-    /// A test that writes several MiB at once needs its own cluster: such a write can stall a development build until a takeover.
     pub fn shared() -> Arc<Self> {
         static SHARED: Mutex<Option<Arc<Cluster>>> = Mutex::new(None);
         extern "C" fn stop() {

@@ -91,7 +91,7 @@ fn concurrent_moves_give_each_element_to_one_client() {
 
 #[test]
 fn a_range_that_exceeds_one_message_is_read_in_pages() {
-    let cluster = Cluster::start("");
+    let cluster = Cluster::shared();
     let mut resp = cluster.patient(1);
     let elements: Vec<String> = ('a'..='k').map(|letter| letter.to_string().repeat(1 << 20)).collect();
     elements.iter().for_each(|element| assert_starts(&resp.ask(&["RPUSH", "long:list", element]), ":"));
