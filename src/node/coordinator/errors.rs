@@ -51,17 +51,17 @@ pub(super) fn is_rejection(error: &RequestError) -> bool {
 }
 
 /// Turns a "not applied" error into "outcome unknown" if an owner left the forwarded write unanswered, because that
-/// owner may have applied it.
+/// owner may have applied it. An error that names the nodes which its level lacks keeps them: the owner may be alive, and
+/// have failed for lack of the same nodes.
 pub(super) fn in_doubt(view: &View, running: &InFlightRequest, error: RequestError) -> RequestError {
-    match running.unanswered_forward {
-        Some(node) if !running.needs.is_read() && error.outcome() == Outcome::NotApplied => {
-            let name = view.name_of(node).to_string();
-            if is_rejection(&error) {
-                return rejected_elsewhere(&name);
-            }
-            RequestError::Timeout { needed: 1, got: 0, missing: vec![name], mutation: true }
+    let is_in_doubt = !running.needs.is_read() && error.outcome() == Outcome::NotApplied;
+    let Some(owner) = running.unanswered_forward.filter(|_| is_in_doubt) else { return error };
+    match &error {
+        RequestError::Unavailable { missing, .. } | RequestError::Timeout { missing, .. } if !missing.is_empty() => {
+            error.in_part()
         }
-        _ => error,
+        _ if is_rejection(&error) => rejected_elsewhere(view.name_of(owner)),
+        _ => RequestError::Timeout { needed: 1, got: 0, missing: vec![view.name_of(owner).into()], mutation: true },
     }
 }
 

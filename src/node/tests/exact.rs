@@ -1,6 +1,7 @@
 //! The replies to majority writes are those of one Redis: through any node of a healthy cluster, and through a node that returns.
 
 use super::*;
+use crate::data::consistency::Level;
 use crate::data::decimal::Decimal;
 use crate::data::hyperloglog::{Sketch, SketchOp};
 use crate::data::op::{DeadlineCondition, Outcome};
@@ -86,6 +87,22 @@ fn an_addition_gets_past_a_first_owner_that_has_just_been_cut_off() {
         cluster.tick(50);
         cluster.cut = [(0, 1), (1, 0), (0, 2), (2, 0)].into();
         assert_eq!(cluster.run(1, "k", op.clone()), first, "{op:?}");
+    }
+}
+
+#[test]
+fn a_forwarded_write_that_lacks_a_dead_owner_names_that_owner() {
+    for op in additions().into_iter().chain([put("1")]) {
+        let mut cluster = Cluster { delay_us: 10_000, ..Cluster::of(&["a", "b", "c"], 1) };
+        cluster.run(1, "before", op.clone());
+        cluster.cut = [(0, 2), (2, 0), (1, 2), (2, 1)].into();
+        let request = cluster.request("k", op.clone(), Consistency { write: Level::All, ..Consistency::default() });
+        let ticket = cluster.submit(1, request, Terms::default());
+        (0..50).for_each(|_| cluster.tick(1));
+        cluster.isolate(Some(2));
+        let error = cluster.answer(ticket).0.result.unwrap_err();
+        let cause = format!("missing: {}", cluster.view.name_of(cluster.id(2)));
+        assert!(error.outcome() == Outcome::Unknown && error.to_string().ends_with(&cause), "{op:?}: {error}");
     }
 }
 
