@@ -50,6 +50,11 @@ def test_a_queue_with_a_hash_tag(cluster: servers.Cluster, tmp_path: Path) -> No
     check_budget(cluster, "bullmq-tagged", tmp_path)
 
 
+def test_a_queue_with_a_fallback_policy(cluster: servers.Cluster, tmp_path: Path) -> None:
+    cluster.cli("policy", "add", "--prefix", PREFIX, "--fallback", "one")
+    check_budget(cluster, "bullmq-tagged", tmp_path)
+
+
 def test_prioritized_jobs_and_the_plain_jobs_after_them(cluster: servers.Cluster, tmp_path: Path) -> None:
     """A node remembers for a minute that a script has not fitted into a bundle."""
     check_budget(cluster, "bullmq-prioritized", tmp_path)

@@ -51,6 +51,11 @@ impl InFlightRequest {
         matches!(self.lower_level, LowerLevel::Offered { .. })
     }
 
+    /// Returns true if the request may settle for a fallback level, or has done so.
+    pub(super) fn has_lower_level(&self) -> bool {
+        !matches!(self.lower_level, LowerLevel::None)
+    }
+
     /// Makes the request succeed or fail at its own level, unless it has settled already.
     pub(super) fn forgo_lower_level(&mut self) {
         if self.may_fall_back() {

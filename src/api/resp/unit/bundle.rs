@@ -47,8 +47,7 @@ const UNSPLIT_MAX: usize = 16;
 #[derive(Clone, Copy)]
 pub(super) struct BundleTerms {
     pub options: RequestOptions,
-    /// The level for which the bundle's writes may settle. Such a bundle always probes another owner first, because it must be
-    /// answered even if its node has just been cut off.
+    /// The level for which the bundle's writes may settle.
     pub fallback: Option<Level>,
 }
 
@@ -276,10 +275,10 @@ impl Runner {
             if commands.is_empty() || commands.len() < remaining.steps.len() {
                 break;
             }
-            let bundle_terms @ BundleTerms { options: terms, fallback } = self.next_terms(remaining);
+            let bundle_terms @ BundleTerms { options: terms, .. } = self.next_terms(remaining);
             // At a local quorum the coordinator decides, because an owner in another zone gets no probe.
             if matches!(turn, Turn::Free { probe: None })
-                && (!terms.consistency.stays_in_zone() || fallback.is_some())
+                && !terms.consistency.stays_in_zone()
                 && self.is_remote(&commands[0].key)
             {
                 next = Box::pin(self.probe(&commands[0].key, terms)).await;

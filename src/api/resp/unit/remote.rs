@@ -118,8 +118,7 @@ impl Runner {
         };
         let (began_us, key) = (mono_us(), &invocation.declared[0]);
         // A command such as `BLMOVE` must get past an owner that has only just failed.
-        let needs_probe = origin != Origin::Eval || bundle_terms.fallback.is_some();
-        if needs_probe && turn == (Turn::Free { probe: None }) && self.is_remote(key) {
+        if origin != Origin::Eval && turn == (Turn::Free { probe: None }) && self.is_remote(key) {
             turn = Box::pin(self.probe(key, terms)).await.ok_or(Decline::NotNow)?;
         }
         loop {

@@ -133,20 +133,31 @@ impl Coordinator {
         mut running: Box<InFlightRequest>,
         to: NodeId,
     ) -> Result<(), StoreError> {
-        // A probe would be a second round trip to another zone.
-        let skips_probe = running.takes_zone_vouchers(cx, to) && !self.peers.is_late(to);
-        if let Some(Action::Bundle(bundle)) = running.unit.action.as_deref_mut()
-            && bundle.turn == (Turn::Free { probe: None })
-        {
-            bundle.turn = Turn::Free { probe: Some(LockId { unit: 0, node: to }) };
-            let since_us = cx.now.mono_us.saturating_sub(HEARD_US + self.peers.hedge_us([to], []));
-            let is_heard = self.bundles.answered_us.get(&to).is_some_and(|at_us| *at_us >= since_us);
-            let may_send = is_heard && bundle.is_script() || skips_probe;
-            if !may_send && cx.options.planted != InjectedBug::OwnersNotProbed {
+        if running.bundle().is_some_and(|bundle| bundle.turn == (Turn::Free { probe: None })) {
+            let needs_probe = self.needs_probe(cx, &running, to);
+            if let Some(Action::Bundle(bundle)) = running.unit.action.as_deref_mut() {
+                bundle.turn = Turn::Free { probe: Some(LockId { unit: 0, node: to }) };
+            }
+            if needs_probe && cx.options.planted != InjectedBug::OwnersNotProbed {
                 return self.decline(cx, running, Decline::OwnerUnheard);
             }
         }
         self.forward(cx, running, to, NodeSet::default())
+    }
+
+    /// Returns true if a bundle must wait for a probe, because its owner `to` may have failed unnoticed.
+    fn needs_probe(&self, cx: &RequestContext, running: &InFlightRequest, to: NodeId) -> bool {
+        let age_max_us = if running.has_lower_level() {
+            // The client wants an answer through any fault, so the last reply must be about as fresh as a probe's would be.
+            self.peers.round_trip_us(to)
+        } else if running.takes_zone_vouchers(cx, to) && !self.peers.is_late(to) {
+            // A probe would be a second round trip to another zone.
+            return false;
+        } else {
+            HEARD_US + self.peers.hedge_us([to], [])
+        };
+        let is_heard = self.bundles.answered_us.get(&to).is_some_and(|at_us| at_us + age_max_us >= cx.now.mono_us);
+        !(is_heard && running.bundle().is_some_and(Bundle::is_script))
     }
 
     /// Records the reply of the owner `from` to a request that this node has forwarded for a unit.
