@@ -13,7 +13,6 @@ use std::collections::{BTreeMap, VecDeque};
 use super::confirmation::may_confirm;
 use crate::data::consistency::Receipt;
 use crate::data::context::{Context, Interval};
-use crate::data::extended::reply_payload;
 use crate::data::id::{Dot, NodeId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::op::{Reply, Response};
@@ -21,6 +20,7 @@ use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::node::coordinator::{AWAITED_US, Coordinator, Origin, RequestContext, ack, missing, write_quorum};
 use crate::node::injected_bugs::InjectedBug;
 use crate::storage::StoreError;
+use crate::wire::codec;
 use crate::wire::levels::{EarlyReply, LevelBody};
 use crate::wire::message::Ticket;
 
@@ -29,7 +29,7 @@ use crate::wire::message::Ticket;
 const YOUNG_US: u64 = 2 * AWAITED_US;
 /// The least time between two remembered dots of a partition.
 const SPACING_US: u64 = 5_000;
-/// A reply with more bytes or more entries than this is sent only once, after the replication.
+/// A reply with more bytes than this is sent only once, after the replication, and is not kept for a copy of its request.
 const EARLY_BYTES_MAX: usize = 4 << 10;
 
 /// The state of one shard as the receiver and as the sender of vouchers.
@@ -93,14 +93,7 @@ impl InFlightRequest {
 }
 
 pub(in crate::node::coordinator) fn is_small(reply: &Reply) -> bool {
-    let (count, bytes) = match reply {
-        Reply::Members(members) => (members.len(), members.iter().map(|member| member.len()).sum()),
-        Reply::Pairs(pairs) => (pairs.len(), pairs.iter().map(|(name, value)| name.len() + value.len()).sum()),
-        Reply::Value(value) => (1, value.as_ref().map_or(0, |value| value.len())),
-        Reply::Integer(_) | Reply::Bool(_) => (0, 0),
-        _ => return reply_payload(reply).is_some_and(|(_, payload)| payload.len() <= EARLY_BYTES_MAX),
-    };
-    count.max(bytes) <= EARLY_BYTES_MAX
+    codec::encoded_len(reply) <= EARLY_BYTES_MAX
 }
 
 impl Coordinator {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::Way;
 use crate::data::id::{NodeId, OpId};
-use crate::data::op::{Reply, RequestError, Response};
+use crate::data::op::{RequestError, Response};
 use crate::node::coordinator::confirm::voucher::is_small;
 use crate::node::coordinator::request::InFlightRequest;
 use crate::node::coordinator::{Attachment, Coordinator, Origin, RequestContext, push_answer};
@@ -20,8 +20,6 @@ use crate::wire::message::{Body, Ticket};
 const REMEMBERED_MAX: usize = 8_192;
 /// The number of rejections and replies to units that each shard keeps. No retry could find those by an operation ID.
 const REPLIES_MAX: usize = 1_024;
-/// The size of the largest encoded reply that is kept, such as a bundle's verdict.
-const ENCODED_BYTES_MAX: usize = 4 << 10;
 
 type ForwardId = (NodeId, Ticket, Option<OpId>);
 
@@ -82,13 +80,7 @@ impl ForwardDedup {
     /// Keeps a rejection or the reply to a step of a unit, for a copy that may follow.
     pub fn keep_reply(&mut self, origin: Origin, response: &Response) {
         let Origin::Peer { node, ticket } = origin else { return };
-        let fits = |reply: &Reply| match reply {
-            Reply::Siblings { values, .. } => {
-                values.iter().map(|value| value.len()).sum::<usize>() <= ENCODED_BYTES_MAX
-            }
-            _ => is_small(reply),
-        };
-        if response.result.iter().all(fits) {
+        if response.result.iter().all(is_small) {
             if self.replies.len() == REPLIES_MAX {
                 self.replies.pop_front();
             }

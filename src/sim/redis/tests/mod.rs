@@ -7,6 +7,7 @@ mod one_step;
 mod pipelines;
 mod pops;
 mod races;
+mod round_trips;
 mod scripts;
 mod serial;
 mod stamps;
