@@ -1,8 +1,8 @@
 //! Keeps disk reads off the lane: an input whose rows are not cached is parked while a blocking thread loads them.
 //!
 //! The thread only fills the store's cache. The shard then runs the input as if it had arrived late, so a prefetch
-//! cannot change a result. Later inputs for the same key wait behind a parked one. Behind a parked bundle wait all writes of
-//! its partition, because a later write may repeat a part of it.
+//! cannot change a result. Later inputs for the same key wait behind a parked one. While a bundle is parked, all later writes
+//! of its partition wait too: a removal carries earlier removals along, so it could apply one half of a parked `RENAME`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

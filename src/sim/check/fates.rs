@@ -167,7 +167,7 @@ impl<'a> Checker<'a> {
         let (world, write, evidence) = (self.world, entry.write, &self.evidence);
         let acknowledged = entry.acknowledged(world);
         let copy = acknowledged.unwrap_or(entry.copies[entry.copies.len() - 1]);
-        // The retry of an insertion has found no list or no pivot, and has told its client that it has added nothing.
+        // `LPUSHX` or `LINSERT` has replied 0 or -1 in a retry, so its client expects no element from an earlier attempt either.
         if acknowledged.is_none() && is_element(path(copy)) && matches!(write.reply, Some(Reply::Integer(..=0))) {
             return Ok(true);
         }
