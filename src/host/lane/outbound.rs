@@ -143,7 +143,10 @@ impl Lane {
                 || messages.iter_mut().any(|message| message.drop_increments() || message.shorten(max)))
         {
             let alone = |message| MessageBatch { epoch, messages: vec![message], traced: Vec::new() };
-            retries.extend(messages.into_iter().map(|message| Frame { to, route, batch: alone(message), bytes: 0 }));
+            // The parts stay ahead of the later frames, because no write may overtake a bundle.
+            for message in messages.into_iter().rev() {
+                retries.push_front(Frame { to, route, batch: alone(message), bytes: 0 });
+            }
             return;
         }
         // `Peers` counts failed sends. Requests are refused locally at once; other messages are repeated or repaired.

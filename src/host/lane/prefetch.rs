@@ -3,6 +3,7 @@
 //! The thread only fills the store's cache. The shard then runs the input as if it had arrived late, so a prefetch
 //! cannot change a result. Later inputs for the same key wait behind a parked one. While a bundle is parked, all later writes
 //! of its partition wait too: a removal carries earlier removals along, so it could apply one half of a parked `RENAME`.
+//! That queue and those of the keys may overtake each other, as messages on different streams do.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
