@@ -79,7 +79,9 @@ impl Runner {
             match self.send_script(invocation, source, terms, (venue, turn)).await {
                 Ok(ended) => return Some(ended),
                 // Single calls could stop halfway, and would hold the keys for so long that the next scripts would wait in vain too.
-                Err(Decline::Queued | Decline::NotNow) if matches!(turn, Turn::Free { .. }) => is_queued = true,
+                Err(Decline::Queued | Decline::NotNow | Decline::OwnerUnheard) if matches!(turn, Turn::Free { .. }) => {
+                    is_queued = true
+                }
                 // The next command on other keys of the slot may well be short.
                 Err(Decline::Unfit) if is_script => {
                     let scripts = &self.server.scripts;

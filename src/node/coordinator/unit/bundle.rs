@@ -31,7 +31,7 @@ use crate::wire::codec;
 use crate::wire::message::Ticket;
 use crate::wire::unit::{Action, LockId};
 
-/// A script or a pop needs no probe if its owner has replied within this time plus a round trip.
+/// A pop, or a script without a fallback level, needs no probe if its owner has replied within this time plus a round trip.
 pub(in crate::node::coordinator) const HEARD_US: u64 = 20_000;
 /// A shard forgets all probes once this many await their bundles. Each of those bundles then takes another round trip.
 const PROBES_MAX: usize = 4_096;
@@ -148,7 +148,7 @@ impl Coordinator {
     /// Returns true if a bundle must wait for a probe, because its owner `to` may have failed unnoticed.
     fn needs_probe(&self, cx: &RequestContext, running: &InFlightRequest, to: NodeId) -> bool {
         let age_max_us = if running.has_lower_level() {
-            // The client wants an answer through any fault, so the last reply must be about as fresh as a probe's would be.
+            // A fallback level is meant for faults, so a failure may go unnoticed for at most one more round trip.
             self.peers.round_trip_us(to)
         } else if running.takes_zone_vouchers(cx, to) && !self.peers.is_late(to) {
             // A probe would be a second round trip to another zone.
