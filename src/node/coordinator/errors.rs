@@ -51,13 +51,15 @@ pub(super) fn is_rejection(error: &RequestError) -> bool {
 }
 
 /// Turns a "not applied" error into "outcome unknown" if an owner left the forwarded write unanswered, because that
-/// owner may have applied it. An error that names the nodes which its level lacks keeps them: the owner may be alive, and
-/// have failed for lack of the same nodes.
+/// owner may have applied it. If the last attempt has missed its level, the result names that attempt's missing nodes,
+/// because the owner may be alive and have lacked the same ones.
 pub(super) fn in_doubt(view: &View, running: &InFlightRequest, error: RequestError) -> RequestError {
     let is_in_doubt = !running.needs.is_read() && error.outcome() == Outcome::NotApplied;
     let Some(owner) = running.unanswered_forward.filter(|_| is_in_doubt) else { return error };
     match &error {
-        RequestError::Unavailable { missing, .. } | RequestError::Timeout { missing, .. } if !missing.is_empty() => {
+        RequestError::Unavailable { missing, .. } | RequestError::Timeout { needed: 1.., missing, .. }
+            if !missing.is_empty() =>
+        {
             error.in_part()
         }
         _ if is_rejection(&error) => rejected_elsewhere(view.name_of(owner)),

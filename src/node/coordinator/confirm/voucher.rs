@@ -29,8 +29,8 @@ use crate::wire::message::Ticket;
 const YOUNG_US: u64 = 2 * AWAITED_US;
 /// The least time between two remembered dots of a partition.
 const SPACING_US: u64 = 5_000;
-/// A reply with more bytes than this is sent only once, after the replication, and is not kept for a copy of its request.
-const EARLY_BYTES_MAX: usize = 4 << 10;
+/// The encoded size of the largest small reply: a value of 4 KiB with its framing.
+const SMALL_BYTES_MAX: usize = (4 << 10) + 64;
 
 /// The state of one shard as the receiver and as the sender of vouchers.
 #[derive(Default)]
@@ -92,8 +92,9 @@ impl InFlightRequest {
     }
 }
 
+/// Returns true for a reply that may be sent twice, or be kept for a copy of its request.
 pub(in crate::node::coordinator) fn is_small(reply: &Reply) -> bool {
-    codec::encoded_len(reply) <= EARLY_BYTES_MAX
+    codec::encoded_len(reply) <= SMALL_BYTES_MAX
 }
 
 impl Coordinator {

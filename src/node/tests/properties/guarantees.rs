@@ -263,6 +263,6 @@ fn a_write_whose_forward_was_unanswered_is_not_reported_as_not_applied() {
         network.deliver(1, None);
     }
     let result = network.result(ticket);
-    assert!(matches!(result, Err(RequestError::Timeout { needed: 1, got: 0, mutation: true, .. })), "{result:?}");
+    assert!(matches!(result, Err(RequestError::Timeout { needed: 2, got: 1, mutation: true, .. })), "{result:?}");
     assert_eq!(network.finish(0, Op::Get, None), Ok(text("ab")));
 }
