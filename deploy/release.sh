@@ -22,10 +22,12 @@ merge="$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata"
 [[ $host != aarch64-* ]] || export JEMALLOC_SYS_WITH_LG_PAGE=16
 
 # With --target, RUSTFLAGS does not apply to build scripts and procedural macros.
-build() { RUSTFLAGS="$1" cargo build --locked --release --target "$host" --features bench "${@:2}"; }
+build() { RUSTFLAGS="$1 -Lnative=$work/runtime" cargo build --locked --release --target "$host" --features bench "${@:2}"; }
 
 rm -rf "$work"
 mkdir -p "$work"
+# The C++ runtime is linked statically, because that of RHEL 9 is older than the build machine's.
+packaging/release/static-runtime.sh "$work/runtime"
 echo "1 of 3: building instrumented binaries"
 build "-Cprofile-generate=$work/counts" --bin tidewater --bin tidewater-bench
 
