@@ -24,11 +24,13 @@ dist-version:
 	done; \
 	expect "the version in packaging/deb/changelog" "$$(sed -nE '1{s/.*\((.*)\).*/\1/;s/-[0-9]+$$//;p}' packaging/deb/changelog)" $(DIST_VERSION)
 
+# Checks that the programs have this version, and need no library or symbol version that RHEL 9 lacks.
 dist-programs: dist-version
 	@for program in $(DIST_FILES); do \
 		$$program --version | grep -qwF $(DIST_VERSION) \
 			|| { echo "$$program is missing or is not version $(DIST_VERSION): run 'make release'" >&2; exit 1; }; \
 	done
+	@packaging/release/check-symbols.sh $(DIST_FILES)
 	@mkdir -p $(DIST_DIR)
 
 dist-archive: dist-programs
