@@ -22,9 +22,13 @@ jobs:
       # Some tests mount file systems and create namespaces, and CI lets no test skip itself.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" "CARGO_TARGET_DIR=$PWD/target" .ci/run
 
+  # The profile-guided build runs the programs, so each architecture needs a runner of its own.
   programs:
-    runs-on: ubuntu-24.04
-    # The programs need a C library at least as new as the build's, and the image has Debian 12.
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    # A newer system would give the programs symbol versions that RHEL 9 lacks, which `make dist-programs` refuses.
     container: rust:1.95-bookworm
     timeout-minutes: 120
     steps:
@@ -34,12 +38,39 @@ jobs:
       - run: make dist-archive dist-deb
       - uses: actions/upload-artifact@v4
         with:
-          name: packages
+          name: packages-${{ runner.arch }}
           path: target/packages
           if-no-files-found: error
 
+  image:
+    needs: programs
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          name: packages-${{ runner.arch }}
+          path: target/packages
+      - name: Unpack the archive, and run the demo from it on AlmaLinux 9
+        run: |
+          mkdir target/dist
+          tar -C target/dist --strip-components=1 -xf target/packages/*/*.tar.gz
+          docker run --rm --init --volume "$PWD/target/dist:/usr/local/bin:ro" almalinux:9 \
+            sh -c 'tidewater-bench --version && tidewater demo'
+      - run: make dist-image
+      - uses: actions/upload-artifact@v4
+        with:
+          name: image-${{ runner.arch }}
+          # The artifact keeps the version's directory, because its paths start at the first wildcard.
+          path: target/packages/*/*-image.tar.gz
+          if-no-files-found: error
+
   draft:
-    needs: [test, programs]
+    needs: [test, image]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
@@ -48,14 +79,9 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/download-artifact@v4
         with:
-          name: packages
           path: target/packages
-      - name: Unpack the archive, and run the demo from it
-        run: |
-          mkdir target/dist
-          tar -C target/dist --strip-components=1 -xf target/packages/*/*.tar.gz
-          target/dist/tidewater demo
-      - run: make dist-image dist-chart
+          merge-multiple: true
+      - run: make dist-chart
       - run: make dist-checksums
       - run: gh release create "$DIST_TAG" --draft --verify-tag --generate-notes target/packages/*/*
         env:
