@@ -61,6 +61,31 @@ fn a_local_quorum_write_without_effect_fills_the_place_of_the_local_owner() {
 }
 
 #[test]
+fn a_removal_that_finds_its_work_done_in_a_hint_still_reaches_the_only_owner() {
+    let name = || vec!["a".into()];
+    let field = Op::HashSet { fields: vec![("a".into(), "1".into())], absent_only: false };
+    for (addition, removal) in [
+        (Op::SetAdd { members: name() }, Op::SetRemove { members: name() }),
+        (field, Op::HashRemove { fields: name() }),
+        (put("a"), Op::Delete),
+    ] {
+        let mut cluster = Cluster::of(&["z"; 4], 1);
+        cluster.run(0, "k", addition);
+        cluster.wait(1);
+        cluster.repairs = false;
+        // Each owner in turn reaches only the fallback node, which keeps the first removal as a hint.
+        for owner in [1, 0] {
+            let is_up = |node| node == owner || node == 3;
+            cluster.unreachable = (0..4).filter(|node| !is_up(*node)).collect();
+            [owner, 3].into_iter().for_each(|node| cluster.show_up(node, is_up));
+            cluster.run(owner, "k", removal.clone());
+        }
+        let read = cluster.request("k", Op::Exists, Consistency::ONE);
+        assert_eq!(cluster.call(0, read, Terms::default()).0.result, Ok(Reply::Bool(false)), "{removal:?}");
+    }
+}
+
+#[test]
 fn a_local_quorum_takes_a_fallback_node_from_an_owner_in_another_zone() {
     let mut cluster = Cluster::of(&["a", "a", "b", "c"], 1);
     let zone_of = |node: usize| cluster.view.zone_of(cluster.nodes[node].0);

@@ -85,9 +85,11 @@ impl Coordinator {
         merged: Merged,
     ) -> Result<(), StoreError> {
         let Merged { mut object, held, hinted, scope, op_known, mixed, has_demand, owner, as_of } = merged;
-        if held.len() > 1 && scope != Scope::Glance {
+        // A single owner can differ from the merged rows too, because those include the hints.
+        let may_differ = held.len() > 1 || !hinted.is_empty();
+        if may_differ && scope != Scope::Glance {
             self.schedule_read_repair(cx, &mut running, owner, &held, &object);
-        } else if held.len() > 1 {
+        } else if may_differ {
             note_differing_probes(&mut running, &held, &object, as_of.wall_ms);
         }
         let needs_owner = held.is_empty() && running.operation().relies_on_absence(&object, as_of.wall_ms);
