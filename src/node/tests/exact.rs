@@ -4,7 +4,7 @@ use super::*;
 use crate::data::consistency::Level;
 use crate::data::decimal::Decimal;
 use crate::data::hyperloglog::{Sketch, SketchOp};
-use crate::data::op::{DeadlineCondition, Outcome};
+use crate::data::op::{DeadlineCondition, Outcome, RequestError};
 use crate::data::sorted::{ScoreRule, SortedOp};
 use crate::ring::record::RECORD_VERSION;
 
@@ -101,8 +101,10 @@ fn a_forwarded_write_that_lacks_a_dead_owner_names_that_owner() {
         (0..50).for_each(|_| cluster.tick(1));
         cluster.isolate(Some(2));
         let error = cluster.answer(ticket).0.result.unwrap_err();
-        let cause = format!("missing: {}", cluster.view.name_of(cluster.id(2)));
-        assert!(error.outcome() == Outcome::Unknown && error.to_string().ends_with(&cause), "{op:?}: {error}");
+        let (RequestError::Timeout { missing, .. } | RequestError::Unavailable { missing, .. }) = &error else {
+            panic!("{op:?}: {error}")
+        };
+        assert_eq!(missing, &[cluster.view.name_of(cluster.id(2))], "{op:?}: {error}");
     }
 }
 
