@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::data::decimal::Decimal;
+use crate::node::replies::reply_lost;
+use crate::ring::record::RECORD_VERSION;
 use crate::wire::message::Refusal;
 
 /// Runs two increments, the first of which is retried, and returns the counter on each remaining owner.
@@ -93,5 +95,26 @@ fn the_next_total_brings_the_id_of_a_refused_increment() {
         cluster.call(1, retry, Terms::default()).0.result.unwrap();
         cluster.wait(5);
         assert_eq!(cluster.run(2, "k", Op::Get), text(count), "version {version}");
+    }
+}
+
+#[test]
+fn a_retry_that_reaches_no_owner_after_the_handoff_claims_no_copy() {
+    let by = Decimal::from_integer(6);
+    let in_field = Op::HashIncrement { field: "f".into(), by, integer: true };
+    let ops = [Op::Increment { by, integer: true }, in_field, Op::SetAdd { members: vec!["m".into()] }, put("v")];
+    for (op, version) in ops.iter().flat_map(|op| [RECORD_VERSION, LATEST_VERSION].map(|version| (op, version))) {
+        let mut cluster = Cluster { remember: true, ..Cluster::of(&["z"; 5], 1) };
+        cluster.set_version(version);
+        cluster.isolate(Some(4));
+        let first = cluster.request("k", op.clone(), Consistency::ONE);
+        cluster.call(4, first.clone(), Terms::default()).0.result.unwrap();
+        cluster.isolate(None);
+        cluster.wait(5);
+        assert_eq!(cluster.hints(4).0, 0);
+        cluster.unreachable = vec![0, 1, 2];
+        [3, 4].into_iter().for_each(|node| cluster.show_up(node, |other| other >= 3));
+        let (response, _) = cluster.call(4, Request { fresh: false, ..first }, Terms::default());
+        assert_eq!(response.result, Err(reply_lost()), "{op:?} in version {version}: {response:?}");
     }
 }

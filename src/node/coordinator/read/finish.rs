@@ -137,6 +137,10 @@ impl Coordinator {
                         None => self.finish(cx, running, Err(removals_lost())),
                     };
                 }
+                // A fallback node keeps only the ID after its handoff. Without an owner's rows, the retry has nothing to replicate.
+                if !is_told && held.is_empty() {
+                    return self.finish(cx, running, Err(reply_lost()));
+                }
                 let is_mixed = mixed || owner && cx.replica.mask(cx.overlay, &running.request.key)?.is_mixed();
                 if let Some(whole) = unread_collection(cx, &running, &scope, is_mixed)
                     && known.is_only_in_rows(op_id, &object, hinted.as_ref())
