@@ -213,6 +213,18 @@ fn a_retry_does_not_deny_a_persist_that_an_unheard_owner_has_run() {
 }
 
 #[test]
+fn a_weak_change_of_a_ttl_is_answered_although_its_key_expires_during_the_failover() {
+    for (addition, node) in additions().into_iter().flat_map(|addition| [(addition.clone(), 1), (addition, 2)]) {
+        let mut cluster = Cluster::new();
+        cluster.run(0, "k", addition.clone());
+        cluster.run(0, "k", expire_in(&cluster, 200));
+        cluster.unreachable = vec![0];
+        let request = cluster.request("k", expire_in(&cluster, 60_000), Consistency::ONE);
+        assert_eq!(cluster.call(node, request, Terms::default()).0.result, Ok(Reply::Bool(false)), "{addition:?}");
+    }
+}
+
+#[test]
 fn an_addition_does_not_start_a_key_anew_whose_extension_its_owner_has_missed() {
     for addition in additions() {
         let mut cluster = Cluster { repairs: false, ..Cluster::new().with_rivals(&[1]) };

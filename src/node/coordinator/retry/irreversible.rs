@@ -30,22 +30,28 @@ pub(in crate::node::coordinator) struct Rivals {
     order: VecDeque<OpId>,
 }
 
-impl InFlightRequest {
-    /// Returns true if the request changes a TTL, and `object` has expired since an attempt that an unheard owner may have run. No
-    /// reply would be safe: that attempt can still bring the entries back, and a later expiry row would end their survivors.
-    pub(in crate::node::coordinator) fn has_outlived_its_key(&self, cx: &RequestContext, object: &Object) -> bool {
-        let may_have_run = (self.earlier == Earlier::Unanswered || self.is_repeated_by_sender())
-            && matches!(self.needs.handling, Handling::SetsExpiry { .. });
-        let Some(op_id) = self.request.op_id.filter(|_| may_have_run) else { return false };
+impl Coordinator {
+    /// Returns true if a majority write changes a TTL, and `object` has expired since an attempt that an unheard owner may have run.
+    /// That attempt can still bring the entries back, so the reply 0 could be false, and a later expiry row would end their survivors.
+    /// Only the majority side promises that a heal changes none of its keys. Any other side answers from what it has.
+    pub(in crate::node::coordinator) fn has_outlived_its_key(
+        &self,
+        cx: &RequestContext,
+        running: &InFlightRequest,
+        object: &Object,
+    ) -> bool {
+        let may_have_run = (running.earlier == Earlier::Unanswered || running.is_repeated_by_sender())
+            && matches!(running.needs.handling, Handling::SetsExpiry { .. });
+        let Some(op_id) = running.request.op_id.filter(|_| may_have_run) else { return false };
         let (began_ms, now_ms) = (op_id.wall_ms(), cx.now.wall_ms);
         let has_expired =
             object.deadlines().any(|(_, at_ms)| at_ms.is_some_and(|at_ms| began_ms < at_ms && at_ms <= now_ms))
                 || object.register(None, began_ms).is_some() && object.register(None, now_ms).is_none();
-        has_expired && !self.unheard_owners(cx).is_empty()
+        let responsive = cx.view.owners(running.partition).filter(|owner| self.hears(cx, *owner)).count();
+        let is_majority_side = running.writes_to_majority(cx) && 2 * responsive > cx.view.owner_count();
+        has_expired && is_majority_side && !running.unheard_owners(cx).is_empty()
     }
-}
 
-impl Coordinator {
     /// Records that this node is answering the pre-read of another coordinator's write.
     pub(crate) fn note_rival(&mut self, op_id: OpId, now_us: u64) {
         let Rivals { asked_us, order } = &mut self.rivals;

@@ -15,7 +15,7 @@ use crate::data::path::Component;
 use crate::data::row::{Put, Row};
 use crate::node::coordinator::admit::check_op_id;
 use crate::node::coordinator::confirm::unshared;
-use crate::node::coordinator::errors::{attempt_unknown, hints_full, too_many_entries};
+use crate::node::coordinator::errors::{hints_full, too_many_entries};
 use crate::node::coordinator::read::finish::with_expiry;
 use crate::node::coordinator::read::level::Breadth;
 use crate::node::coordinator::read::merge;
@@ -30,6 +30,7 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
 use crate::node::replica::garbage::Omit;
 use crate::node::replica::misplaced::EntryHeld;
+use crate::node::replies::reply_lost;
 use crate::node::types::check_sizes;
 use crate::node::types::events::notices;
 use crate::node::types::facts::{Facts, Found};
@@ -174,8 +175,8 @@ impl Coordinator {
         if let Err(error) = check_op_id(cx.options, request, aged_ms) {
             return Ok(WriteDecision::Refuse(error));
         }
-        if running.has_outlived_its_key(cx, object) {
-            return Ok(WriteDecision::Refuse(attempt_unknown()));
+        if self.has_outlived_its_key(cx, running, object) {
+            return Ok(WriteDecision::Refuse(reply_lost()));
         }
         // Live entries may be on a later page.
         let mine = running.paging.next_cursor.is_some() || needs.rows.has_live(&with_expiry, wall_ms);
