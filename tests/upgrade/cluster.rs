@@ -81,12 +81,17 @@ impl Cluster {
     pub async fn spawn(&mut self, node: u16, release: Release) {
         assert!(self.nodes.node(node).pid().is_none(), "n{node} is running");
         self.running.insert(node, release);
+        self.configure(node, release);
+        self.nodes.spawn(node, &self.cli(release).program).await;
+    }
+
+    /// Gives a node the settings with which it runs a release.
+    pub fn configure(&self, node: u16, release: Release) {
         // The steps wait for trimmed logs. The old releases trim this soon by default, and most lack the setting.
         let (config, short_log) = (&self.nodes.node(node).config, "feed.retain = '10s'\n");
         let settings = std::fs::read_to_string(config).expect("the node has settings").replace(short_log, "");
         let added = if release == Release::New { short_log } else { "" };
         std::fs::write(config, format!("{added}{settings}")).expect("written");
-        self.nodes.spawn(node, &self.cli(release).program).await;
     }
 
     /// Starts a node, and waits until all nodes see each other and have delivered their hints.

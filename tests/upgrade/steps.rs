@@ -109,6 +109,7 @@ pub async fn finalize(cluster: &mut Cluster, load: &Load, newest: Versions) {
 pub async fn old_release_is_shut_out(cluster: &mut Cluster, newest: Versions) {
     println!("checking that the old release is shut out");
     cluster.stop(4, Terminate).await;
+    cluster.configure(4, Old);
     let refusal = cluster.expect(Old, "node --config data/n4/node.toml", 1).await;
     assert!(refusal.contains(&format!("format {}", newest.format)), "{refusal}");
 
