@@ -15,5 +15,5 @@ sim-soak: setup-optimized ## run 10,000 fresh swarm seeds of the simulator, opti
 	cargo run $(FAST_WITH_ASSERTIONS) -- sim --swarm --seeds $(call fresh_seeds,$(SOAK_SEEDS)) $(ARGS)
 
 # Selecting `tidewater` too enables its default features, as in the two targets above.
-test-sim: setup-optimized ## run 2,910 new seeds with their coverage assertions, and detect every injected bug
+test-sim: setup-optimized ## run 3,150 new seeds with their coverage assertions, and detect every injected bug
 	$(SUITES) -p tidewater $(FAST_WITH_ASSERTIONS) --test sim_full $(ARGS)
