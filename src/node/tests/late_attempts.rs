@@ -3,6 +3,7 @@
 use super::{Cluster, text};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
+use crate::data::id::OpId;
 use crate::data::list::{End, ListOp};
 use crate::data::op::{Op, Reply, Request};
 use crate::data::terms::Terms;
@@ -85,6 +86,30 @@ fn an_abandoned_attempt_needs_a_quorum_that_lacks_the_acknowledged_one() {
             (cluster.cut, cluster.repairs) = ([].into(), true);
             cluster.wait(10);
             assert_eq!(cluster.run(0, "k", Op::Exists), Reply::Bool(false), "{write:?}");
+        }
+    }
+}
+
+#[test]
+fn a_write_with_a_clients_id_has_one_effect_if_a_node_repeats_it_at_the_next_owner() {
+    let push = ListOp::Push { end: End::Right, values: vec!["a".into()], if_exists: false }.into_op();
+    for write in [push, super::put("v"), Op::SetAdd { members: vec!["a".into()] }] {
+        // With one of these leads of the client's clock, the ID looks new to the next owner.
+        for lead_ms in (0..=600).step_by(100) {
+            let mut cluster = Cluster::of(&["z"; 3], 1);
+            cluster.run(2, "k", Op::Exists);
+            let request = cluster.request("k", write.clone(), Consistency::default());
+            let op_id = request.op_id.map(|op_id| OpId((u128::from_be_bytes(op_id.0) + (lead_ms << 80)).to_be_bytes()));
+            cluster.loses = |it| it.from == 0 && !it.is_read();
+            let request = Request { op_id, remember: true, fresh: false, alike: true, ..request };
+            cluster.call(2, request, Terms::default()).0.result.unwrap();
+            assert!(cluster.key_rows(0) > 0, "the first owner has run it too");
+            cluster.isolate(Some(0));
+            assert_eq!(cluster.run(1, "k", Op::Delete), Reply::Bool(true));
+            cluster.loses = |_| false;
+            cluster.isolate(None);
+            cluster.wait(10);
+            assert_eq!(cluster.run(0, "k", Op::Exists), Reply::Bool(false), "{write:?}, {lead_ms} ms");
         }
     }
 }

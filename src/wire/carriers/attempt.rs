@@ -1,8 +1,8 @@
-//! Tells a coordinator that an earlier attempt of an irreversible write has ended with an unknown outcome.
+//! Tells a coordinator that an earlier attempt of a write has ended with an unknown outcome.
 //!
-//! `fresh: false` cannot say that, because every write with a client's own ID has it. The request therefore has both `alike`
-//! and `mixes`, which no earlier release sets together. Such a release would obey `mixes` and skip the type check, so
-//! nodes and clients send the pair only from version 9.
+//! `fresh: false` cannot say that, because every write with a client's own ID has it. An addition therefore loses `alike`, and
+//! looks like a retry of the Rust client. An irreversible write has both `alike` and `mixes`, which no earlier release sets
+//! together. Such a release would obey `mixes` and skip the type check, so nodes and clients send the pair only from version 9.
 //!
 //! Between nodes, a serial write with both `alike` and `fresh` repeats a first attempt that has stored no reply.
 
@@ -18,9 +18,12 @@ impl Request {
     /// Prepares the request for another attempt, after one that may have been applied.
     pub(crate) fn repeat_after_unknown(&mut self) {
         self.fresh = false;
-        // The pair ends the meaning of `mixes`, which a removal needs only if it finds nothing.
-        if (!self.mixes || self.op.only_removes()) && self.rerun() == Rerun::Irreversible {
-            (self.alike, self.mixes) = (true, true);
+        match self.rerun() {
+            // The pair ends the meaning of `mixes`, which a removal needs only if it finds nothing.
+            Rerun::Irreversible if !self.mixes || self.op.only_removes() => (self.alike, self.mixes) = (true, true),
+            // A coordinator takes a recent write with `alike` for a first attempt, and gives it no marker.
+            Rerun::Supersedes => self.alike = false,
+            Rerun::Irreversible | Rerun::Merges => {}
         }
     }
 
