@@ -3,8 +3,10 @@
 //! A coordinator can rewrite its entries in a further round, a node repeats a write after an unanswered forward, and a
 //! client retries. In each case the checkers require the attempt that was acknowledged.
 
+use super::entries::{is_element, path};
 use super::{Look, is_lost};
 use crate::data::list::ListOp;
+use crate::data::op::{Condition, Reply};
 use crate::data::operation::{FlagOp, HashOp, Operation, SetOp};
 use crate::data::provenance::OperationTag;
 use crate::data::sorted::{ScoreRule, SortedOp};
@@ -69,6 +71,18 @@ fn adds_entries(write: &Call) -> bool {
         | Operation::List(ListOp::Push { .. } | ListOp::Insert { .. }) => true,
         Operation::Sorted(SortedOp::Add { rule, .. }) => *rule == ScoreRule::ALWAYS,
         _ => false,
+    }
+}
+
+/// Returns true if `copy` is from an earlier attempt of a conditional addition, and the acknowledged attempt had a reason to omit it.
+/// The client then expects no such entry. For example, `LPUSHX` has found no list, or `HSETNX` another client's field.
+pub(super) fn has_declined(world: &World, write: &Call, copy: &Change) -> bool {
+    let is_others = |it: &Change| it.log.puts && it.log.op_id != copy.log.op_id && it.at_us <= write.ended_us;
+    let is_taken = || world.ghost.ledger.writes_to(&copy.log.key, path(copy)).any(is_others);
+    match Decoded::new(write.op()).operation(write.op()) {
+        Operation::Hash(HashOp::Set { absent_only: true, .. }) => is_taken(),
+        Operation::Sorted(SortedOp::Add { rule, .. }) => rule.presence == Condition::Absent && is_taken(),
+        _ => is_element(path(copy)) && matches!(write.reply, Some(Reply::Integer(..=0))),
     }
 }
 

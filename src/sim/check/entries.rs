@@ -151,7 +151,9 @@ impl<'a> Evidence<'a> {
         };
         let is_named = matches!(component, Component::Flag | Component::Sibling | Component::Field | Component::Member);
         let in_row = (!is_named).then(|| ledger.writes_to(&copy.log.key, path(copy)).rev().filter(replaces));
-        let all = ledger.removals_of(copy.dot).chain(in_row.into_iter().flatten());
+        // A write that repeats an earlier removal may list its dots for other rows too, where they have no effect.
+        let by_dot = ledger.removals_of(copy.dot).filter(move |removal| removal.log.paths.contains(path(copy)));
+        let all = by_dot.chain(in_row.into_iter().flatten());
         all.filter(move |removal| removal.log.op_id.is_some() && self.may_reflect(removal))
     }
 

@@ -14,7 +14,7 @@
 
 use std::collections::BTreeSet;
 
-use super::attempts::{has_one_effect, is_acknowledged, is_old, may_drop_element};
+use super::attempts::{has_declined, has_one_effect, is_acknowledged, is_old, may_drop_element};
 use super::entries::{self, Entry, Evidence, is_element, path};
 use super::inheritance::Inheritance;
 use super::{Look, Objects, is_lost};
@@ -167,8 +167,7 @@ impl<'a> Checker<'a> {
         let (world, write, evidence) = (self.world, entry.write, &self.evidence);
         let acknowledged = entry.acknowledged(world);
         let copy = acknowledged.unwrap_or(entry.copies[entry.copies.len() - 1]);
-        // `LPUSHX` or `LINSERT` has replied 0 or -1 in a retry, so its client expects no element from an earlier attempt either.
-        if acknowledged.is_none() && is_element(path(copy)) && matches!(write.reply, Some(Reply::Integer(..=0))) {
+        if acknowledged.is_none() && has_declined(world, write, copy) {
             return Ok(true);
         }
         let is_collected = entry.copies.len() == 1

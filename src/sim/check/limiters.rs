@@ -56,13 +56,14 @@ fn is_clean(call: &Call) -> bool {
     call.end == End::Acked && call.tries == 1 && call.receipt.as_ref().is_some_and(|receipt| !receipt.is_degraded())
 }
 
-/// Returns true if `call` is an `EXPIRE` that has replied 0, and that shares no node with the increment that started the window.
-/// Only sloppy quorums on two sides of a network partition can miss each other in that way.
+/// Returns true if `call` is an `EXPIRE` that shares no node with its client's increment. Only sloppy quorums on two sides of a
+/// network partition can miss each other in that way. The `EXPIRE` then finds no key, or the window that its own side has started.
 fn misses_its_increment(call: &Call, calls: &[&Call]) -> bool {
-    let starts = calls.iter().filter(|start| start.reply == Some(Reply::Integer(1)) && start.ended_us <= call.begun_us);
+    let of_client = calls.iter().filter(|start| start.client == call.client && start.ended_us <= call.begun_us);
+    let starts = of_client.filter(|start| start.reply == Some(Reply::Integer(1)));
     let start = starts.max_by_key(|start| start.ended_us).and_then(|start| start.receipt.as_ref());
     let Some((own, theirs)) = call.receipt.as_ref().zip(start) else { return false };
-    call.reply == Some(Reply::Bool(false))
+    matches!(call.op(), Op::SetDeadline { .. })
         && (own.is_degraded() || theirs.is_degraded())
         && own.acks.iter().all(|ack| theirs.acks.iter().all(|other| other.node != ack.node))
 }
