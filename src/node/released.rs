@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::anti_entropy::AntiEntropy;
-use super::coordinator::{Attachment, Coordinator, Origin, RequestContext};
+use super::coordinator::{Attachment, Coordinator, Lifecycle, Origin, RequestContext, ShardState};
 use super::effects::{Effects, Outgoing};
 use super::event::{ClientRequest, Event, News, Received};
 use super::hints::Hints;
@@ -167,21 +167,16 @@ pub struct CoordinatorContext<'a, 'b> {
 }
 
 impl CoordinatorContext<'_, '_> {
-    fn lend(&mut self, run: impl FnOnce(&mut RequestContext) -> Done) -> Done {
+    fn lend(
+        &mut self,
+        coordinator: &mut Coordinator,
+        run: impl FnOnce(&mut Lifecycle, &mut RequestContext) -> Done,
+    ) -> Done {
         let Self { now, view, options, replica, hints, repairs, exchange, turn: overlay, out, stats } = self;
         out.collect(view.epoch(), |out| {
-            run(&mut RequestContext {
-                now: *now,
-                view,
-                options,
-                replica,
-                hints,
-                repairs,
-                exchange,
-                overlay,
-                out,
-                stats,
-            })
+            let shard = ShardState { now: *now, view, options, replica, hints, repairs, exchange, overlay, out, stats };
+            let (life, mut cx) = coordinator.lend(shard);
+            run(life, &mut cx)
         })
     }
 }
@@ -207,15 +202,15 @@ impl Coordinator {
 
     /// Starts a request. The request is either answered in this batch or left in flight.
     pub fn handle_request(&mut self, cx: &mut CoordinatorContext, origin: Origin, request: Request) -> Done {
-        cx.lend(|cx| self.start(cx, origin, request, Attachment::None, None))
+        cx.lend(self, |life, cx| life.start(cx, origin, request, Attachment::None, None))
     }
 
     pub fn handle_timeout(&mut self, cx: &mut CoordinatorContext) -> Done {
-        cx.lend(|cx| self.handle_deadlines(cx))
+        cx.lend(self, |life, cx| life.handle_deadlines(cx))
     }
 
     pub fn handle_link_down(&mut self, cx: &mut CoordinatorContext, node: NodeId) -> Done {
-        cx.lend(|cx| self.lose_link(cx, node))
+        cx.lend(self, |life, cx| life.lose_link(cx, node))
     }
 
     pub fn handle_forward_reply(
@@ -225,7 +220,7 @@ impl Coordinator {
         ticket: Ticket,
         response: Response,
     ) -> Done {
-        cx.lend(|cx| self.take_forward_reply(cx, from, ticket, response, None))
+        cx.lend(self, |life, cx| life.take_forward_reply(cx, from, ticket, response, None))
     }
 
     pub fn handle_read_reply(
@@ -235,7 +230,7 @@ impl Coordinator {
         ticket: Ticket,
         result: Result<Reading, Refusal>,
     ) -> Done {
-        cx.lend(|cx| self.take_read_reply(cx, from, ticket, result))
+        cx.lend(self, |life, cx| life.take_read_reply(cx, from, ticket, result))
     }
 
     pub fn handle_tallied(
@@ -245,7 +240,7 @@ impl Coordinator {
         ticket: Ticket,
         dots: Option<Vec<(OpId, Dot)>>,
     ) -> Done {
-        cx.lend(|cx| self.take_tallied(cx, from, ticket, dots))
+        cx.lend(self, |life, cx| life.take_tallied(cx, from, ticket, dots))
     }
 
     pub fn handle_ack(
@@ -255,7 +250,7 @@ impl Coordinator {
         ticket: Ticket,
         result: Result<Kept, Refusal>,
     ) -> Done {
-        cx.lend(|cx| self.take_write_ack(cx, from, ticket, result))
+        cx.lend(self, |life, cx| life.take_write_ack(cx, from, ticket, result))
     }
 
     /// Fails every request in flight. `error` receives true if the request may have written data.

@@ -1,8 +1,8 @@
 //! Builds the errors that a client receives when a request fails.
 
+use super::context::RequestContext;
 use super::node_set::NodeMap;
 use super::request::InFlightRequest;
-use super::{Coordinator, RequestContext};
 use crate::data::consistency::Ack;
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Outcome, RequestError};
@@ -14,15 +14,9 @@ use crate::wire::message::Refusal;
 const NOT_COORDINATING: [&str; 5] =
     ["the node is starting", "the node is shutting down", "disk is nearly full", "the sender is fenced", NOT_SENT];
 
-impl Coordinator {
-    pub(super) fn unavailable(
-        &self,
-        cx: &RequestContext,
-        partition: Partition,
-        needed: u8,
-        expected_acks: &NodeMap<Ack>,
-    ) -> RequestError {
-        let missing = owners_outside(cx.view, partition, expected_acks, |node| !cx.view.is_up(node));
+impl RequestContext<'_, '_> {
+    pub(super) fn unavailable(&self, partition: Partition, needed: u8, expected_acks: &NodeMap<Ack>) -> RequestError {
+        let missing = owners_outside(self.view, partition, expected_acks, |node| !self.view.is_up(node));
         RequestError::Unavailable { needed, reachable: expected_acks.len() as u8, missing }
     }
 }

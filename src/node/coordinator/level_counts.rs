@@ -1,5 +1,6 @@
 //! Counts client requests by consistency level, without the hash lookup of a named counter.
 
+use super::context::RequestContext;
 use super::request::InFlightRequest;
 use crate::data::consistency::Level;
 
@@ -47,5 +48,16 @@ impl LevelCounts {
     /// Returns the name and the count of each level that a request has used.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> {
         NAMES.into_iter().zip(self.0).filter(|(_, count)| *count > 0)
+    }
+}
+
+impl InFlightRequest {
+    /// Counts the commands of a bundle as client requests.
+    pub(super) fn count_commands(&self, cx: &mut RequestContext, reads: usize, writes: usize) {
+        let levels = self.request.consistency;
+        for (name, level, count) in [("reads_total", levels.read, reads), ("writes_total", levels.write, writes)] {
+            cx.stats.add(name, count as u64);
+            (0..count).for_each(|_| cx.level_counts.add_level(level));
+        }
     }
 }

@@ -3,20 +3,18 @@
 //! Only the node that has received the request from its client decides this. A request that has written nothing starts again
 //! at the lower level. A write that is being replicated keeps its delta and its acknowledgements, and only needs fewer of them.
 
-use super::forward::is_outsider;
-use super::node_set::{NodeMap, NodeSet};
+use super::context::RequestContext;
+use super::node_set::NodeMap;
 use super::quorum::Quorum;
-use super::request::{InFlightRequest, Replicating, Stage};
-use super::restart::Restart;
-use super::write::fallback::fallbacks_for_down_owners;
-use super::{Coordinator, RequestContext, ack, owners, write_quorum};
+use super::request::{InFlightRequest, Stage};
+use super::write::fallback::{check_reachable, fallbacks_for_down_owners};
+use super::{ack, owners};
 use crate::data::choices::check_fallback;
 use crate::data::consistency::{Ack, Consistency, Level, Receipt};
 use crate::data::op::{Reply, RequestError};
+use crate::node::health::Health;
 use crate::node::injected_bugs::InjectedBug;
-use crate::storage::StoreError;
 use crate::wire::bundle::Verdict;
-use crate::wire::message::Ticket;
 
 /// The state of a request's fallback level.
 #[derive(Clone, Copy, Default)]
@@ -81,7 +79,7 @@ impl InFlightRequest {
     }
 
     /// Switches to the fallback level, which also replaces a maximum age.
-    fn take_lower_level(&mut self, cx: &RequestContext) {
+    pub(super) fn take_lower_level(&mut self, cx: &RequestContext) {
         let LowerLevel::Offered { lowered, .. } = self.lower_level else { return };
         let Consistency { read, write, .. } = std::mem::replace(&mut self.request.consistency, lowered);
         let asked = if self.needs.is_read() { read } else { write };
@@ -104,120 +102,77 @@ impl LowerLevel {
     }
 }
 
-impl Coordinator {
-    /// Gives a new request its fallback level, and switches to it at once if the nodes that are up cannot satisfy the
-    /// requested level.
-    pub(super) fn offer_lower_level(
-        &self,
-        cx: &RequestContext,
-        running: &mut InFlightRequest,
-        level: Level,
-    ) -> Result<(), RequestError> {
-        let (asked, replicas) = (running.request.consistency, cx.view.layout.replicas);
-        check_fallback(level, replicas).map_err(RequestError::BadConsistency)?;
-        let lowered = asked.lowered(level, replicas);
-        // The lower level may not find the earlier attempt of a retry.
-        let is_retry = !running.request.fresh && !running.request.alike;
-        if lowered == asked && !running.has_max_age() || is_retry && !running.needs.may_run_twice() {
-            return Ok(());
-        }
-        let has_stand_ins = !asked.owners_only && cx.view.stand_ins(running.partition).any(|node| cx.view.is_up(node));
-        let patience = match has_stand_ins {
-            _ if cx.options.planted == InjectedBug::FallbacksTooLate => Patience::Endless,
-            true => Patience::Half,
-            false => Patience::UntilSilent,
-        };
-        running.lower_level = LowerLevel::Offered { lowered, patience };
-        self.review_lower_level(cx, running);
-        let reads = running.needs.is_read() || running.needs.has_pre_read();
-        if reads && !may_read(cx, running) || !running.needs.is_read() && self.check_reachable(cx, running).is_err() {
-            running.take_lower_level(cx);
-        }
-        Ok(())
+/// Gives a new request its fallback level, and switches to it at once if the nodes that are up cannot satisfy the
+/// requested level.
+pub(super) fn offer_lower_level(
+    cx: &RequestContext,
+    running: &mut InFlightRequest,
+    level: Level,
+) -> Result<(), RequestError> {
+    let (asked, replicas) = (running.request.consistency, cx.view.layout.replicas);
+    check_fallback(level, replicas).map_err(RequestError::BadConsistency)?;
+    let lowered = asked.lowered(level, replicas);
+    // The lower level may not find the earlier attempt of a retry.
+    let is_retry = !running.request.fresh && !running.request.alike;
+    if lowered == asked && !running.has_max_age() || is_retry && !running.needs.may_run_twice() {
+        return Ok(());
     }
-
-    /// Stops a request from trying fallback nodes first if too few nodes respond for its level, even with their help.
-    pub(super) fn review_lower_level(&self, cx: &RequestContext, running: &mut InFlightRequest) {
-        let LowerLevel::Offered { lowered, patience: Patience::Half } = running.lower_level else { return };
-        let Consistency { read, write, .. } = running.request.consistency;
-        let level = if running.needs.is_read() { read } else { write };
-        let needed = usize::from(level.needed(cx.view.layout.replicas));
-        let responsive = cx.view.circle(running.partition).filter(|node| self.hears(cx, *node));
-        if responsive.take(needed).count() < needed {
-            running.lower_level = LowerLevel::Offered { lowered, patience: Patience::UntilSilent };
-        }
-    }
-
-    /// Returns true if too few nodes respond for the level of a write that may settle for less. Only this node can let it settle.
-    pub(super) fn expects_lower_level(&self, cx: &RequestContext, running: &InFlightRequest) -> bool {
-        let needed = usize::from(running.request.consistency.write.needed(cx.view.layout.replicas));
-        matches!(running.lower_level, LowerLevel::Offered { patience: Patience::UntilSilent, .. })
-            && cx.view.owners(running.partition).filter(|node| self.hears(cx, *node)).count() < needed
-    }
-
-    /// Returns the time at which a request that waits for other nodes settles for its fallback level, if it ever does.
-    #[inline]
-    pub(super) fn lower_level_due_us(&self, running: &InFlightRequest) -> Option<u64> {
-        let LowerLevel::Offered { patience, .. } = running.lower_level else { return None };
-        let has_asked_all = match &running.stage {
-            Stage::Reading(reads)
-                if !reads.best_effort && !reads.is_met() && !reads.is_behind() && !reads.reread.is_waiting() =>
-            {
-                // Unresponsive owners are asked last.
-                reads.hedged || !reads.silent.is_empty() && reads.expected().next().is_none()
-            }
-            Stage::Replicating(writes) if writes.lost_to.is_empty() && !writes.quorum.met(&writes.acks) => true,
-            _ => return None,
-        };
-        let half_us = running.deadline_us.saturating_sub(running.asked_us) / 2;
-        let is_silent = |node| self.peers.is_unresponsive(node);
-        let wait_us = match patience {
-            Patience::Endless => return None,
-            Patience::UntilSilent if has_asked_all && running.stage.awaited().into_iter().all(is_silent) => 0,
-            Patience::UntilSilent | Patience::Half => half_us,
-        };
-        Some(running.asked_us + wait_us)
-    }
-
-    /// Starts a request that has written nothing again at its fallback level.
-    pub(super) fn restart_at_lower_level(
-        &mut self,
-        cx: &mut RequestContext,
-        mut running: Box<InFlightRequest>,
-    ) -> Result<(), StoreError> {
+    let has_stand_ins = !asked.owners_only && cx.view.stand_ins(running.partition).any(|node| cx.view.is_up(node));
+    let patience = match has_stand_ins {
+        _ if cx.options.planted == InjectedBug::FallbacksTooLate => Patience::Endless,
+        true => Patience::Half,
+        false => Patience::UntilSilent,
+    };
+    running.lower_level = LowerLevel::Offered { lowered, patience };
+    review_lower_level(cx, running);
+    let reads = running.needs.is_read() || running.needs.has_pre_read();
+    if reads && !may_read(cx, running) || !running.needs.is_read() && check_reachable(cx, running).is_err() {
         running.take_lower_level(cx);
-        running.stage = Stage::Starting;
-        // An owner that has refused the higher level can serve the lower one. An unresponsive owner would only delay
-        // the request further.
-        let is_routed = running.lock_id().is_some()
-            || is_outsider(cx, running.partition)
-            || running.unanswered_forward.is_none() && !cx.view.is_owner(running.partition, cx.options.me);
-        if is_routed && let Some(to) = self.route(cx, &running, &NodeSet::default())? {
-            self.release_key(cx, &mut running)?;
-            return self.forward(cx, running, to, NodeSet::default());
-        }
-        self.restart(cx, running, Restart::LowerLevel)
     }
+    Ok(())
+}
 
-    /// Counts the acknowledgements of a write against its fallback level from now on.
-    pub(super) fn replicate_at_lower_level(
-        &mut self,
-        cx: &mut RequestContext,
-        ticket: Ticket,
-        mut running: Box<InFlightRequest>,
-        mut replicating: Box<Replicating>,
-    ) -> Result<(), StoreError> {
-        running.take_lower_level(cx);
-        if cx.options.planted == InjectedBug::FallbacksWriteAgain {
-            running.request.op_id.iter_mut().for_each(|op_id| op_id.0[15] ^= 0x80);
-            return self.restart(cx, running, Restart::LowerLevel);
-        }
-        replicating.quorum = write_quorum(cx, &running);
-        if !replicating.quorum.met(&replicating.acks) && !replicating.pending.is_empty() {
-            return self.replace_slow_nodes(cx, ticket, running, replicating);
-        }
-        self.count_acks(cx, ticket, running, replicating)
+/// Stops a request from trying fallback nodes first if too few nodes respond for its level, even with their help.
+pub(super) fn review_lower_level(cx: &RequestContext, running: &mut InFlightRequest) {
+    let LowerLevel::Offered { lowered, patience: Patience::Half } = running.lower_level else { return };
+    let Consistency { read, write, .. } = running.request.consistency;
+    let level = if running.needs.is_read() { read } else { write };
+    let needed = usize::from(level.needed(cx.view.layout.replicas));
+    let responsive = cx.view.circle(running.partition).filter(|node| cx.hears(*node));
+    if responsive.take(needed).count() < needed {
+        running.lower_level = LowerLevel::Offered { lowered, patience: Patience::UntilSilent };
     }
+}
+
+/// Returns true if too few nodes respond for the level of a write that may settle for less. Only this node can let it settle.
+pub(super) fn expects_lower_level(cx: &RequestContext, running: &InFlightRequest) -> bool {
+    let needed = usize::from(running.request.consistency.write.needed(cx.view.layout.replicas));
+    matches!(running.lower_level, LowerLevel::Offered { patience: Patience::UntilSilent, .. })
+        && cx.view.owners(running.partition).filter(|node| cx.hears(*node)).count() < needed
+}
+
+/// Returns the time at which a request that waits for other nodes settles for its fallback level, if it ever does.
+#[inline]
+pub(super) fn lower_level_due_us(peers: &Health, running: &InFlightRequest, stage: &Stage) -> Option<u64> {
+    let LowerLevel::Offered { patience, .. } = running.lower_level else { return None };
+    let has_asked_all = match stage {
+        Stage::Reading(reads)
+            if !reads.best_effort && !reads.is_met() && !reads.is_behind() && !reads.reread.is_waiting() =>
+        {
+            // Unresponsive owners are asked last.
+            reads.hedged || !reads.silent.is_empty() && reads.expected().next().is_none()
+        }
+        Stage::Replicating(writes) if writes.lost_to.is_empty() && !writes.quorum.met(&writes.acks) => true,
+        _ => return None,
+    };
+    let half_us = running.deadline_us.saturating_sub(running.asked_us) / 2;
+    let is_silent = |node| peers.is_unresponsive(node);
+    let wait_us = match patience {
+        Patience::Endless => return None,
+        Patience::UntilSilent if has_asked_all && stage.awaited().into_iter().all(is_silent) => 0,
+        Patience::UntilSilent | Patience::Half => half_us,
+    };
+    Some(running.asked_us + wait_us)
 }
 
 /// Returns false if the nodes that are up certainly cannot meet the read level.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::confirm::bounds::Bounded;
 use super::confirm::confirmation::{Confirmation, Confirmed};
+use super::context::RequestContext;
 use super::forwarding::attempt::Attempt;
 use super::forwarding::has_leases;
 use super::forwarding::inquiry::Inquiry;
@@ -19,7 +20,7 @@ use super::retry::first_reply::{FirstReply, Recall};
 use super::unit::lock::UnitRole;
 use super::write::counter_reset::Counts;
 use super::write::replicate::is_timestamped;
-use super::{AWAITED_US, OP_ID_AHEAD_MS, Origin, RequestContext, owners};
+use super::{AWAITED_US, OP_ID_AHEAD_MS, Origin, owners};
 use crate::data::clock::Hlc;
 use crate::data::consistency::{Ack, Level, Receipt};
 use crate::data::id::{Dot, Incarnation, NodeId, OpId, Partition};
@@ -141,8 +142,7 @@ pub struct Paging {
     pub narrowed: Option<Narrowed>,
     /// The number of read phases that walks have completed so far.
     pub phases: u32,
-    /// The number of the last [`PhaseLoop`](super::read::ranges::PhaseLoop) that ran this request.
-    pub phase_loop: Option<u64>,
+
     /// The replies of the most recent read phase that had a degraded quorum, when a walk takes several phases.
     /// The receipt shows these instead of the final phase's, so that the client learns of the degradation.
     pub degraded_acks: Option<Vec<Ack>>,

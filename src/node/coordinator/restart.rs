@@ -2,12 +2,9 @@
 
 use super::confirm::confirmation::Confirmation;
 use super::read::level::Breadth;
-use super::request::{InFlightRequest, Paging, ProbeState, Stage};
-use super::{Coordinator, RequestContext};
+use super::request::{InFlightRequest, Paging, ProbeState};
 use crate::data::clock::Hlc;
-use crate::data::id::Partition;
 use crate::node::types::facts::Reach;
-use crate::storage::StoreError;
 use crate::wire::message::Scope;
 
 /// The reason for repeating a request's read phase.
@@ -51,36 +48,10 @@ pub(super) enum Restart {
     Widen(Breadth),
 }
 
-impl Coordinator {
-    /// Restarts the read phases of the partitions whose owners have changed.
-    pub(crate) fn restart_reads(
-        &mut self,
-        cx: &mut RequestContext,
-        has_new_owners: impl Fn(Partition) -> bool,
-    ) -> Result<(), StoreError> {
-        for running in self.running.values_mut().filter(|running| has_new_owners(running.partition)) {
-            if let Stage::Queued(replies) = &mut running.stage {
-                *replies = None;
-            }
-        }
-        let reading = self.running.iter().filter(|(_, running)| matches!(running.stage, Stage::Reading(_)));
-        let moved = reading.filter(|(_, running)| has_new_owners(running.partition));
-        for ticket in moved.map(|(ticket, _)| *ticket).collect::<Vec<_>>() {
-            let Some(mut running) = self.unpark(ticket) else { continue };
-            running.stage = Stage::Starting;
-            self.restart(cx, running, Restart::OwnersChanged)?;
-        }
-        Ok(())
-    }
-
-    /// Starts the read phase of a request again.
-    pub(super) fn restart(
-        &mut self,
-        cx: &mut RequestContext,
-        mut running: Box<InFlightRequest>,
-        reason: Restart,
-    ) -> Result<(), StoreError> {
-        match reason {
+impl Restart {
+    /// Changes the request so that its next read phase does what this reason asks for.
+    pub(super) fn prepare(self, running: &mut InFlightRequest) {
+        match self {
             Restart::PartitionReset | Restart::OwnersChanged | Restart::LowerLevel => {}
             Restart::ReadMore(reach) => running.paging.reach = reach,
             Restart::ReadCollection(scope) => {
@@ -113,9 +84,5 @@ impl Coordinator {
             Restart::DoubtExpiry => running.probe.doubts_copy = true,
             Restart::RecheckNumber => running.probe.numeric_recheck = true,
         }
-        if !running.spans_phases() {
-            self.release_key(cx, &mut running)?;
-        }
-        self.begin(cx, running)
     }
 }

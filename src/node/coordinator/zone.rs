@@ -4,7 +4,7 @@
 
 use smallvec::SmallVec;
 
-use super::RequestContext;
+use super::context::RequestContext;
 use super::forwarding::has_leases;
 use super::request::InFlightRequest;
 use crate::data::consistency::Level;

@@ -23,7 +23,7 @@ use crate::data::row::{Deadline, Generation, Put, Row};
 use crate::data::section::Section;
 use crate::data::stream::StreamOp;
 use crate::data::types::Type;
-use crate::node::coordinator::{Attachment, Coordinator, Origin, RequestContext, check_op_id};
+use crate::node::coordinator::{Attachment, Coordinator, Origin, ShardState, check_op_id};
 use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Stats;
@@ -302,7 +302,7 @@ impl Draft {
         let request = Request { consistency: Consistency::ONE, fresh: true, alike: false, ..request };
         let (mut out, options) = (Effects::default(), cx.options);
         self.with_fork(cx, |draft, overlay, now| {
-            let mut solo = RequestContext {
+            let solo = ShardState {
                 now,
                 view: &draft.view,
                 options,
@@ -314,13 +314,9 @@ impl Draft {
                 out: &mut out,
                 stats: &mut draft.stats,
             };
-            Coordinator::new(0).start(
-                &mut solo,
-                Origin::Door { ticket: 0, sole: true },
-                request,
-                Attachment::None,
-                None,
-            )
+            let mut coordinator = Coordinator::new(0);
+            let (life, mut cx) = coordinator.lend(solo);
+            life.start(&mut cx, Origin::Door { ticket: 0, sole: true }, request, Attachment::None, None)
         })?;
         self.notices.append(&mut out.notices);
         let unfinished = || Err(RequestError::Protocol("a serial command waited for another node".into()));

@@ -131,7 +131,7 @@ impl Shard {
             }
             Body::Read { ticket, key, scope, digest, op_id } => {
                 if let Some(op_id) = op_id {
-                    self.coordinator.note_rival(op_id, now.mono_us);
+                    self.coordinator.lifecycle.retries.note_rival(op_id, now.mono_us);
                 }
                 let result = Ok(self.serve_read(partition, key, scope, digest, op_id, overlay)?);
                 reply(out, from, partition, Body::ReadReply { ticket, result });
@@ -270,7 +270,9 @@ impl Shard {
         overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
-        let Some((sender, early)) = self.coordinator.early_reply_to(partition, delta) else { return Ok(()) };
+        let Some((sender, early)) = self.coordinator.lifecycle.confirmer.early_reply_to(partition, delta) else {
+            return Ok(());
+        };
         let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
         coordinator.take_early_reply(&mut cx, (sender, partition), early)
     }

@@ -15,12 +15,12 @@ impl Shard {
     /// Records that a client starts no other attempt of a request before `until_us`, and may start one then. The first call
     /// must precede the request.
     pub(crate) fn extend_lease(&mut self, ticket: RequestTicket, until_us: u64) {
-        self.coordinator.extend_lease(Origin::Door { ticket, sole: false }, until_us);
+        self.coordinator.requests().extend_lease(Origin::Door { ticket, sole: false }, until_us);
     }
 
     /// Returns true if a forwarded request that could not be sent waits for another way to the same owner.
     pub(crate) fn hold_unsent(&mut self, ticket: Ticket) -> bool {
-        self.coordinator.hold_unsent(ticket)
+        self.coordinator.requests().hold_unsent(ticket)
     }
 
     pub(super) fn handle_forwarding(
@@ -39,7 +39,7 @@ impl Shard {
         }
         let request = message.request().filter(|_| !matches!(message.leg, Leg::To(_)));
         let undecided = request.and_then(|request| self.undecided_for_request(now, request));
-        self.coordinator.set_room(self.has_room);
+        self.coordinator.lacks_room = !self.has_room;
         let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
         coordinator.handle_forwarding(&mut cx, source, message, undecided)
     }
@@ -52,9 +52,9 @@ impl Shard {
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let (coordinator, cx) = self.split_coordinator(now, overlay, out);
-        let was_responsive = !coordinator.peers.is_unresponsive(node);
-        coordinator.peers.give_up(node, now.mono_us);
-        coordinator.note_closed_port(&cx, node);
+        let was_responsive = !cx.peers.is_unresponsive(node);
+        cx.peers.give_up(node, now.mono_us);
+        coordinator.forwarder.note_closed_port(&cx, node);
         self.serial.handle_link_down(node);
         if was_responsive { self.handle_unresponsive(now, node, overlay, out) } else { Ok(()) }
     }

@@ -25,11 +25,11 @@ use crate::wire::zone::ZoneBody;
 impl Shard {
     /// Makes the session tokens of this shard's replies fold at `count` entries, so that short tests reach the floor.
     pub(crate) fn limit_session_entries(&mut self, count: usize) {
-        self.coordinator.session_entries_max = count;
+        self.coordinator.lifecycle.confirmer.limit_session_entries(count);
     }
 
     pub(crate) fn set_interpreter(&mut self, interpreter: Arc<dyn Interpreter>) {
-        self.coordinator.set_interpreter(interpreter);
+        self.coordinator.lifecycle.units.set_interpreter(interpreter);
     }
 
     pub(crate) fn set_shortcuts(&mut self, shortcuts: Shortcuts) {
@@ -103,7 +103,7 @@ impl Shard {
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let undecided = self.undecided_for_request(now, &request);
-        self.coordinator.set_room(self.has_room);
+        self.coordinator.lacks_room = !self.has_room;
         let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
         coordinator.start(&mut cx, origin, request, attachment, undecided)
     }
@@ -176,7 +176,8 @@ impl Shard {
             }
             LevelBody::KeysInUse(keys) => {
                 if self.view.is_owner(partition, from) {
-                    self.coordinator.take_keys_in_use(now.mono_us, (partition, from), keys);
+                    let (coordinator, cx) = self.split_coordinator(now, overlay, out);
+                    coordinator.forwarder.take_keys_in_use(&cx, (partition, from), keys);
                 }
                 return Ok(());
             }
@@ -244,9 +245,13 @@ impl Shard {
                 let body = ZoneBody::Voucher { sender: from, seen: self.voucher(partition, op_id, overlay)? };
                 out.send_level(to, partition, LevelBody::Zone { ticket, body });
             }
-            ZoneBody::Voucher { sender, seen } => coordinator.take_zone_voucher(&cx, from, (sender, ticket), seen),
-            ZoneBody::Reply { response, seen } => coordinator.hold_zone_reply(&mut cx, from, ticket, *response, &seen),
-            ZoneBody::Await(seen) => coordinator.await_dots(&cx, (from, partition, ticket), seen),
+            ZoneBody::Voucher { sender, seen } => {
+                coordinator.confirmer.take_zone_voucher(&cx, from, (sender, ticket), seen)
+            }
+            ZoneBody::Reply { response, seen } => {
+                coordinator.confirmer.hold_zone_reply(&mut cx, from, ticket, *response, &seen)
+            }
+            ZoneBody::Await(seen) => coordinator.confirmer.await_dots(&cx, (from, partition, ticket), seen),
             ZoneBody::Stored => coordinator.take_zone_ack(&mut cx, from, ticket)?,
         }
         Ok(())
@@ -302,7 +307,7 @@ impl Shard {
 
     /// Returns the keys of the requests that wait for the answers of a round.
     pub(crate) fn keys_in_round(&self, round: Ticket) -> Vec<Key> {
-        self.coordinator.keys_in_round(round)
+        self.coordinator.lifecycle.confirmer.keys_in_round(round)
     }
 
     /// Asks the other owners for the contexts of the partitions whose age reads have recently needed.

@@ -55,7 +55,7 @@ use crate::wire::shard_message::Message;
 use super::backup::HintLease;
 use super::conditions::{NodeCondition, ShardConditions};
 use super::context::{ShardContext, Tickets};
-use super::coordinator::{Coordinator, RequestContext};
+use super::coordinator::{Coordinator, Lifecycle, RequestContext, ShardState};
 use super::event::{Event, News, Received};
 use super::fence::Fences;
 use super::flush::Flushes;
@@ -204,7 +204,7 @@ impl Shard {
             view,
             options,
         };
-        shard.coordinator.note_start(now.mono_us);
+        shard.coordinator.lifecycle.forwarder.note_start(now.mono_us);
         shard.resume_expiries(now);
         let out = &mut Effects::default();
         let (background, cx) = &mut shard.split_background(now, overlay, out);
@@ -234,7 +234,7 @@ impl Shard {
 
     /// Drains the client requests that became blocked in the current batch by a transaction, a script or a flush.
     pub(crate) fn take_waiting_requests(&mut self) -> Vec<super::io::RequestTicket> {
-        let mut tickets = self.coordinator.take_waiting_requests();
+        let mut tickets = self.coordinator.requests().take_awaiting_units();
         tickets.append(&mut self.background.flushes.began_waiting);
         tickets
     }
@@ -259,7 +259,7 @@ impl Shard {
         if let Event::Peer(Received { from, message, .. }) = &event
             && self.coordinator.peers.receive(*from, message, now.mono_us)
         {
-            self.coordinator.note_interruption(now.mono_us);
+            self.coordinator.lifecycle.confirmer.note_interruption(now.mono_us);
             self.serial.repeat_questions();
         }
         match event {
@@ -322,7 +322,7 @@ impl Shard {
             }
             Event::News(News::PortClosed(node)) => self.handle_closed_port(now, node, overlay, out),
             Event::News(News::LinkUp(node)) => {
-                self.coordinator.forget_clock(node);
+                self.coordinator.lifecycle.forwarder.forget_clock(node);
                 self.background.flushes.hurry();
                 self.handle_peer_up(now, node, overlay, out);
                 Ok(())
@@ -368,7 +368,7 @@ impl Shard {
         }
         let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
         coordinator.handle_deadlines(&mut cx)?;
-        for (partition, from) in self.coordinator.take_pulls() {
+        for (partition, from) in self.coordinator.lifecycle.confirmer.take_pulls() {
             let (Background { repair, .. }, cx) = &mut self.split_background(now, overlay, out);
             repair.pull_now(cx, partition, from)?;
         }
@@ -456,8 +456,8 @@ impl Shard {
         self.key_lister.finish(overlay);
         self.background.scrubber.save(&self.options, &self.replica.share, &self.view, overlay);
         self.replica.finish(overlay);
-        self.coordinator.send_rounds(&mut self.replica, &self.view, &self.options, out);
-        self.coordinator.relay_replies(out);
+        self.coordinator.end_batch(&mut self.replica, &self.view, &self.options, out);
+
         self.coordinator.peers.note_sends(&out.sends);
     }
 
@@ -590,8 +590,8 @@ impl Shard {
         now: Now,
         overlay: &'a mut Overlay<'b>,
         out: &'a mut Effects,
-    ) -> (&'a mut Coordinator, RequestContext<'a, 'b>) {
-        let cx = RequestContext {
+    ) -> (&'a mut Lifecycle, RequestContext<'a, 'b>) {
+        self.coordinator.lend(ShardState {
             now,
             view: &self.view,
             options: &self.options,
@@ -602,8 +602,7 @@ impl Shard {
             overlay,
             out,
             stats: &mut self.stats,
-        };
-        (&mut self.coordinator, cx)
+        })
     }
 }
 

@@ -92,7 +92,7 @@ impl Shard {
         let (stopped, waiting) = self.serial.count_obstacles(&self.options, &self.view, &self.fences);
         status.stats.add(SERIAL_STOPPED, stopped);
         status.stats.add(SERIAL_VOTES_WAITING, waiting);
-        status.stats.add(SUCCESSORS_WAITING, self.coordinator.waiting_successors() as u64);
+        status.stats.add(SUCCESSORS_WAITING, self.coordinator.lifecycle.forwarder.waiting_successors() as u64);
         status.stats.add(LOG_BYTES, self.replica.log_bytes());
         status.stats.add(LOG_RETAINED, self.replica.retention.entries);
         status.stats.add("objects_remembered_total", self.replica.objects.hits);

@@ -206,7 +206,7 @@ impl Shard {
         // Persist the store IDs of the initial view too, which arrived without a view change.
         self.update_fence_records(overlay);
         let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
-        coordinator.read_clocks(&mut cx);
+        coordinator.forwarder.read_clocks(&mut cx);
         let (Background { repair, handoff, gc, handover, .. }, cx) = &mut self.split_background(now, overlay, out);
         gc.start_gc_rounds(cx, repair)?;
         repair.schedule_leftover_rows(cx);

@@ -188,7 +188,7 @@ impl Shard {
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let (serial, replica) = (&self.serial, &self.replica);
-        self.coordinator.resume_decided(now.mono_us, |partition, key, position| {
+        self.coordinator.requests().resume_decided(now.mono_us, |partition, key, position| {
             serial.is_undecided(replica, partition, Some(key), position)
         });
         for held in std::mem::take(&mut self.held).inputs {

@@ -31,7 +31,7 @@ impl Shard {
         out.epoch = self.view.epoch();
         self.replica.cluster_version = self.view.version();
         self.coordinator.view_number += 1;
-        self.coordinator.note_interruption(now.mono_us);
+        self.coordinator.lifecycle.confirmer.note_interruption(now.mono_us);
         self.switch_expiries(now, overlay);
         self.coordinator.peers.retain(|node| self.view.member(node).is_some());
         self.background.gc.change_view(&self.options);
@@ -102,7 +102,7 @@ impl Shard {
             return;
         }
         self.coordinator.note_message(peer, now.mono_us);
-        self.coordinator.note_interruption(now.mono_us);
+        self.coordinator.lifecycle.confirmer.note_interruption(now.mono_us);
         self.serial.handle_peer_up();
         let (Background { repair, handoff, gc, .. }, cx) = &mut self.split_background(now, overlay, out);
         cx.replica.may_lack(|partition| cx.view.is_holder(partition, peer));

@@ -3,22 +3,24 @@
 //! Each read phase first determines whether the local replica suffices. If it does not, a maximum age turns the phase
 //! into a strict quorum read, and a token adds a [`Demand`] to the phase's consistency level.
 
+use super::Confirmer;
 use crate::data::clock::Hlc;
 use crate::data::consistency::Level;
 use crate::data::id::{Dot, Incarnation, NodeId, Partition};
 use crate::data::mutation::Delta;
-use crate::data::op::{RequestError, Response};
+use crate::data::op::RequestError;
 use crate::data::row::Row;
 use crate::data::terms::{Proof, TermsError};
 use crate::data::token::{Dots, KeyGroup};
+use crate::node::coordinator::context::RequestContext;
+use crate::node::coordinator::next::{Next, Step};
 use crate::node::coordinator::read::phase::ReadPhase;
-use crate::node::coordinator::request::{InFlightRequest, Payload, Stage};
-use crate::node::coordinator::{Coordinator, Origin, RequestContext, push_answer};
+use crate::node::coordinator::request::{InFlightRequest, Payload};
 use crate::node::freshness::WATCH_US;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::session::{self, Demand, Holders};
 use crate::storage::StoreError;
-use crate::wire::levels::{Bounds, LevelBody};
+use crate::wire::levels::Bounds;
 use crate::wire::message::LogRow;
 
 /// The age that an owner aims for while the floors of session tokens depend on it.
@@ -193,105 +195,7 @@ impl ReadPhase {
     }
 }
 
-impl Coordinator {
-    /// Prepares a read phase: chooses the read level for a maximum age, and compares the token with the local replica.
-    pub(in crate::node::coordinator) fn apply_bounds(
-        &mut self,
-        cx: &mut RequestContext,
-        running: &mut InFlightRequest,
-    ) -> Result<Coverage, StoreError> {
-        let InFlightRequest { bounded: Some(bounded), request, partition, .. } = running else {
-            return Ok(Coverage::Local);
-        };
-        let (now, me, partition) = (cx.now, cx.options.me, *partition);
-        let is_owner = cx.view.is_owner(partition, me);
-        let is_in_sync = is_owner && !cx.replica.is_bootstrapping(cx.overlay, partition)?;
-        let state = cx.replica.loaded(partition).filter(|_| is_owner);
-        let age_ms = state.and_then(|state| self.freshness.age_ms(now, cx.view, partition, state));
-        let is_undecided = state.is_some_and(|state| bounded.undecided > Some(state.seen.upto(Incarnation::SERIAL)));
-        if let Some(bound_ms) = bounded.bounds.max_age_ms {
-            let age_ms = age_ms.filter(|age_ms| *age_ms <= bound_ms && bound_ms > 0);
-            request.consistency.read = if age_ms.is_some() { Level::Count(1) } else { Level::Quorum };
-            request.consistency.owners_only = true;
-            if age_ms.is_none() && bounded.age_ms.is_none() {
-                cx.stats.add("max_age_quorum_reads_total", 1);
-            }
-            bounded.age_ms = bounded.age_ms.max(age_ms.or(Some(0)));
-            if is_owner && bound_ms > 0 {
-                self.freshness.watch(now, partition, bound_ms);
-            }
-            if age_ms.is_none() && is_undecided {
-                return Ok(Coverage::Early(DECISION_POLL_MS));
-            }
-        }
-        let Some(token) = bounded.bounds.session.as_ref().filter(|token| !token.is_new()) else {
-            return Ok(Coverage::Local);
-        };
-        let keys = KeyGroup::of(partition, &request.key);
-        let routes = if is_in_sync && token.floor_ms() > 0 { session::routes(cx.view, partition, me) } else { 0 };
-        let floor_ms = token.floor_for(keys, routes, cx.view.epoch());
-        // The floor was read from another node's clock.
-        let needed_ms = floor_ms + cx.options.clock_ahead_max_ms;
-        let is_above_floor = floor_ms == 0 || age_ms.is_some_and(|age_ms| now.wall_ms > needed_ms + age_ms);
-        if is_owner && (!is_above_floor || floor_ms > now.wall_ms.saturating_sub(WATCH_US / 1_000)) {
-            self.freshness.watch(now, partition, FLOOR_AGE_MS);
-        }
-        if !is_above_floor && is_undecided {
-            return Ok(Coverage::Early(DECISION_POLL_MS));
-        }
-        let owners = if is_above_floor { 1 } else { cx.view.owner_count() / 2 + 1 };
-        let dots = token.dots_for(keys);
-        let dots = state.map(|state| dots.without(&state.seen)).unwrap_or(dots);
-        let is_local = is_in_sync && owners == 1 && dots.is_empty();
-        let unreached_ms = now.wall_ms + 1..=token.time_ms();
-        if !unreached_ms.is_empty() && (!is_local || cx.replica.expires_in(cx.overlay, &request.key, unreached_ms)?) {
-            return Ok(Coverage::Early(token.time_ms() - now.wall_ms));
-        }
-        if is_local {
-            return Ok(Coverage::Local);
-        }
-        cx.stats.add("session_reads_widened_total", 1);
-        Ok(Coverage::Remote(Box::new(Demand { owners, dots })))
-    }
-
-    /// Starts the request's read phase after `wait_ms`.
-    pub(in crate::node::coordinator) fn delay(
-        &mut self,
-        cx: &RequestContext,
-        mut running: Box<InFlightRequest>,
-        wait_ms: u64,
-    ) {
-        running.stage = Stage::AwaitingClock;
-        running.wake_us = running.deadline_us.min(cx.now.mono_us + wait_ms * 1_000);
-        let ticket = self.ticket();
-        self.park(ticket, running);
-    }
-
-    /// Fails a request whose token the replies do not satisfy.
-    pub(in crate::node::coordinator) fn fail_behind(
-        &mut self,
-        cx: &mut RequestContext,
-        mut running: Box<InFlightRequest>,
-        reads: &ReadPhase,
-    ) -> Result<(), StoreError> {
-        let lacks_dots = reads.demand.as_ref().is_some_and(|demand| reads.lacks_dots(demand));
-        let nodes =
-            cx.view.owners(running.partition).chain(cx.view.stand_ins(running.partition).filter(|_| lacks_dots));
-        let has_replied =
-            |node| [&reads.acks, &reads.bootstrapping, &reads.empty].iter().any(|acks| acks.contains(node));
-        let silent = nodes.filter(|node| *node != cx.options.me && !has_replied(*node));
-        let cause = match silent.map(|node| cx.view.name_of(node)).collect::<Vec<_>>().join(", ") {
-            names if names.is_empty() => {
-                "all nodes answered, so a write is still in transit or was lost with its only copy".to_string()
-            }
-            names => format!("{names} did not answer"),
-        };
-        cx.stats.add("sessions_behind_total", 1);
-        running.receipt.acks = reads.acks.values().cloned().collect();
-        let error = running.refuse(TermsError::Behind(cause));
-        self.finish(cx, running, Err(error))
-    }
-
+impl Confirmer {
     /// Returns the proof for a request that this node has coordinated.
     pub(in crate::node::coordinator) fn prove(
         &self,
@@ -305,32 +209,92 @@ impl Coordinator {
         if let Some(token) = session.as_mut().filter(|_| has_answer && running.is_command()) {
             let key = (running.partition, &running.request.key);
             holders(cx).extend(cx.overlay, token, key, (read, written), cx.now.wall_ms)?;
-            token.fold_to(self.session_entries_max);
+            token.fold_to(self.session_entries_max.unwrap_or(usize::MAX));
             if cx.options.planted == InjectedBug::EvictionWithoutFloor {
                 token.drop_floor();
             }
         }
         Ok(Proof { age_ms: age_ms.filter(|_| has_answer), session, error, ..Proof::default() })
     }
+}
 
-    /// Sends the response to a request with bounds, together with its proof.
-    pub(in crate::node::coordinator) fn push_proven(
-        &mut self,
-        cx: &mut RequestContext,
-        origin: Origin,
-        partition: Partition,
-        response: Response,
-        mut proof: Proof,
-    ) {
-        // These errors promise that the request was not applied, which an unanswered forward leaves in doubt.
-        proof.error.take_if(|error| response.result != Err(error.clone().into()));
-        if let Origin::Peer { node, ticket } = origin {
-            let body = LevelBody::ForwardReply { ticket, response: Box::new(response), proof: Box::new(proof) };
-            return cx.out.send_level(node, partition, body);
+/// Prepares a read phase: chooses the read level for a maximum age, and compares the token with the local replica.
+pub(in crate::node::coordinator) fn apply_bounds(
+    cx: &mut RequestContext,
+    running: &mut InFlightRequest,
+) -> Result<Coverage, StoreError> {
+    let InFlightRequest { bounded: Some(bounded), request, partition, .. } = running else {
+        return Ok(Coverage::Local);
+    };
+    let (now, me, partition) = (cx.now, cx.options.me, *partition);
+    let is_owner = cx.view.is_owner(partition, me);
+    let is_in_sync = is_owner && !cx.replica.is_bootstrapping(cx.overlay, partition)?;
+    let state = cx.replica.loaded(partition).filter(|_| is_owner);
+    let age_ms = state.and_then(|state| cx.freshness.age_ms(now, cx.view, partition, state));
+    let is_undecided = state.is_some_and(|state| bounded.undecided > Some(state.seen.upto(Incarnation::SERIAL)));
+    if let Some(bound_ms) = bounded.bounds.max_age_ms {
+        let age_ms = age_ms.filter(|age_ms| *age_ms <= bound_ms && bound_ms > 0);
+        request.consistency.read = if age_ms.is_some() { Level::Count(1) } else { Level::Quorum };
+        request.consistency.owners_only = true;
+        if age_ms.is_none() && bounded.age_ms.is_none() {
+            cx.stats.add("max_age_quorum_reads_total", 1);
         }
-        if let Origin::Door { ticket, .. } = origin {
-            return cx.out.answer(ticket, response, Some(proof));
+        bounded.age_ms = bounded.age_ms.max(age_ms.or(Some(0)));
+        if is_owner && bound_ms > 0 {
+            cx.freshness.watch(now, partition, bound_ms);
         }
-        push_answer(cx.out, origin, partition, response);
+        if age_ms.is_none() && is_undecided {
+            return Ok(Coverage::Early(DECISION_POLL_MS));
+        }
     }
+    let Some(token) = bounded.bounds.session.as_ref().filter(|token| !token.is_new()) else {
+        return Ok(Coverage::Local);
+    };
+    let keys = KeyGroup::of(partition, &request.key);
+    let routes = if is_in_sync && token.floor_ms() > 0 { session::routes(cx.view, partition, me) } else { 0 };
+    let floor_ms = token.floor_for(keys, routes, cx.view.epoch());
+    // The floor was read from another node's clock.
+    let needed_ms = floor_ms + cx.options.clock_ahead_max_ms;
+    let is_above_floor = floor_ms == 0 || age_ms.is_some_and(|age_ms| now.wall_ms > needed_ms + age_ms);
+    if is_owner && (!is_above_floor || floor_ms > now.wall_ms.saturating_sub(WATCH_US / 1_000)) {
+        cx.freshness.watch(now, partition, FLOOR_AGE_MS);
+    }
+    if !is_above_floor && is_undecided {
+        return Ok(Coverage::Early(DECISION_POLL_MS));
+    }
+    let owners = if is_above_floor { 1 } else { cx.view.owner_count() / 2 + 1 };
+    let dots = token.dots_for(keys);
+    let dots = state.map(|state| dots.without(&state.seen)).unwrap_or(dots);
+    let is_local = is_in_sync && owners == 1 && dots.is_empty();
+    let unreached_ms = now.wall_ms + 1..=token.time_ms();
+    if !unreached_ms.is_empty() && (!is_local || cx.replica.expires_in(cx.overlay, &request.key, unreached_ms)?) {
+        return Ok(Coverage::Early(token.time_ms() - now.wall_ms));
+    }
+    if is_local {
+        return Ok(Coverage::Local);
+    }
+    cx.stats.add("session_reads_widened_total", 1);
+    Ok(Coverage::Remote(Box::new(Demand { owners, dots })))
+}
+
+/// Fails a request whose token the replies do not satisfy.
+pub(in crate::node::coordinator) fn fail_behind(
+    cx: &mut RequestContext,
+    mut running: Box<InFlightRequest>,
+    reads: &ReadPhase,
+) -> Step {
+    let lacks_dots = reads.demand.as_ref().is_some_and(|demand| reads.lacks_dots(demand));
+    let nodes = cx.view.owners(running.partition).chain(cx.view.stand_ins(running.partition).filter(|_| lacks_dots));
+    let has_replied = |node| [&reads.acks, &reads.bootstrapping, &reads.empty].iter().any(|acks| acks.contains(node));
+    let silent = nodes.filter(|node| *node != cx.options.me && !has_replied(*node));
+    let cause = match silent.map(|node| cx.view.name_of(node)).collect::<Vec<_>>().join(", ") {
+        names if names.is_empty() => {
+            "all nodes answered, so a write is still in transit or was lost with its only copy".to_string()
+        }
+        names => format!("{names} did not answer"),
+    };
+    cx.stats.add("sessions_behind_total", 1);
+    running.receipt.acks = reads.acks.values().cloned().collect();
+    let error = running.refuse(TermsError::Behind(cause));
+    Ok(Next::Finish(running, Err(error)))
 }

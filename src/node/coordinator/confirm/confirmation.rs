@@ -11,20 +11,25 @@
 //! A confirmation is only a shortcut. A request that gets none reads the other replicas, which also brings in fallback nodes.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use super::Confirmer;
 use super::round::{Round, TIME_PARTS, acks_of, fewest};
 use crate::data::consistency::{Ack, Consistency};
 use crate::data::context::Context;
 use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{Key, RequestError};
+use crate::node::coordinator::context::RequestContext;
+use crate::node::coordinator::next::{Gate, Next};
 use crate::node::coordinator::node_set::NodeMap;
 use crate::node::coordinator::quorum::Quorum;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::node::coordinator::unit::lock::Part;
-use crate::node::coordinator::{Coordinator, Origin, RequestContext, owners};
+use crate::node::coordinator::waiting::key_lock::await_key;
+use crate::node::coordinator::{Origin, owners};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::read::text;
 use crate::node::types::needs::Handling;
@@ -38,6 +43,8 @@ const UNIT_US: u64 = 200_000;
 /// A write that has completed more read phases than this asks other replicas in its further ones, so that the shard serves
 /// other keys in between.
 const WRITE_PHASES_MAX: u32 = 2;
+/// A shard forgets all probes once this many await their bundles. Each of those bundles then takes another round trip.
+const PROBES_MAX: usize = 4_096;
 
 /// The state of the confirmation of a request, or of a transaction's or script's lock on a key.
 #[derive(Clone, Default)]
@@ -226,7 +233,58 @@ impl Confirmed {
     }
 }
 
-impl Coordinator {
+/// A question that has its outcome.
+pub(in crate::node::coordinator) struct Answered {
+    ticket: Ticket,
+    question: Waiter,
+    outcome: Confirmation,
+}
+
+impl Answered {
+    /// Returns the key and the ID of the transaction or script that has asked, if one has.
+    pub fn unit(&self) -> Option<(&Key, u64)> {
+        if let Asker::Unit(unit) = self.question.by { Some((&self.question.key, unit)) } else { None }
+    }
+
+    /// Replaces `held` by the outcome, if it still awaits this question.
+    pub fn update(&self, held: &mut Confirmation) {
+        if matches!(held, Confirmation::Asked(asked) if *asked == self.ticket) {
+            *held = self.outcome.clone();
+        }
+    }
+
+    /// Returns the tickets of the requests that wait for the question, in order of arrival.
+    pub fn waiting(&self) -> &[Ticket] {
+        &self.question.waiting
+    }
+
+    /// Continues one of those requests.
+    pub fn resume(&self, cx: &RequestContext, mut running: Box<InFlightRequest>) -> Next {
+        match self.question.by {
+            // The client may have retried at another node during the wait, and the owners were not asked about that.
+            Asker::Unit(_) if running.bundle().is_none() => {
+                running.request.fresh &= running.needs.is_read() || running.is_waited_for(cx);
+            }
+            _ => running.confirmation = self.outcome.clone(),
+        }
+        Next::Begin(running)
+    }
+}
+
+impl Confirmer {
+    /// Returns the confirmation for the lock that `running` has just got for `unit`. One from the wait for that lock may still serve.
+    pub(in crate::node::coordinator) fn confirm_lock(
+        &mut self,
+        cx: &mut RequestContext,
+        running: &InFlightRequest,
+        unit: u64,
+    ) -> Result<Confirmation, StoreError> {
+        match &running.confirmation {
+            early if early.lasts(cx.now.mono_us) => Ok(early.clone()),
+            _ => self.ask_contexts(cx, running, Some(unit)),
+        }
+    }
+
     /// Joins the batch's round, for `running` itself or for the `unit` on whose behalf it runs.
     pub(in crate::node::coordinator) fn ask_contexts(
         &mut self,
@@ -270,7 +328,7 @@ impl Coordinator {
         };
         let asked = if is_contested || by == Asker::Retry { &peers[..] } else { enough };
         let op_id = running.request.op_id.filter(|_| is_write && cx.options.planted != InjectedBug::AttemptsUnasked);
-        let (ticket, key) = (self.ticket(), running.request.key.clone());
+        let (ticket, key) = (cx.ticket(), running.request.key.clone());
         let round = self.join_round(cx, partition, asked, patience_us);
         round.operations.extend(op_id.map(|op_id| AskedOperation { partition, op_id, is_retry: by == Asker::Retry }));
         round.questions.push_back(ticket);
@@ -310,20 +368,37 @@ impl Coordinator {
         round.reads.iter().map(|read| &read.request.key).chain(asked).cloned().collect()
     }
 
-    /// Ends the questions that the round's answers decide, in order of arrival.
-    pub(super) fn advance_questions(&mut self, cx: &mut RequestContext, round: &mut Round) -> Result<(), StoreError> {
-        for _ in 0..round.questions.len() {
-            let Some(ticket) = round.questions.pop_front() else { break };
-            match self.outcome(cx, round, ticket) {
-                Some(outcome) => self.end_question(cx, ticket, outcome)?,
-                None => round.questions.push_back(ticket),
-            }
+    /// Looks at the round's oldest question. Returns it if the answers decide it, and otherwise moves it to the end. `uses_relay` is
+    /// true for a peer whose requests arrive through a relay.
+    pub(in crate::node::coordinator) fn next_answer(
+        &mut self,
+        cx: &RequestContext,
+        round: &mut Round,
+        uses_relay: impl Fn(NodeId) -> bool,
+    ) -> Option<Answered> {
+        let ticket = round.questions.pop_front()?;
+        let Some(outcome) = self.outcome(cx, round, ticket, uses_relay) else {
+            round.questions.push_back(ticket);
+            return None;
+        };
+        self.questions.0.remove(&ticket).map(|question| Answered { ticket, question, outcome })
+    }
+
+    /// Gives the probe of `unit` the outcome of its question.
+    pub(in crate::node::coordinator) fn answer_probe(&mut self, answered: &Answered, unit: u64) {
+        if let Some((_, confirmation)) = self.probes.get_mut(&(answered.question.partition, unit)) {
+            answered.update(confirmation);
         }
-        Ok(())
     }
 
     /// Returns `None` while the question waits for further answers.
-    fn outcome(&mut self, cx: &RequestContext, round: &mut Round, ticket: Ticket) -> Option<Confirmation> {
+    fn outcome(
+        &mut self,
+        cx: &RequestContext,
+        round: &mut Round,
+        ticket: Ticket,
+        uses_relay: impl Fn(NodeId) -> bool,
+    ) -> Option<Confirmation> {
         let is_new = |waiter: &&Waiter| waiter.op_id.is_none_or(|op_id| !round.known.contains(&op_id));
         let Some(waiter) = self.questions.0.get(&ticket).filter(is_new) else { return Some(Confirmation::Refused) };
         let (partition, now_us) = (waiter.partition, cx.now.mono_us);
@@ -334,13 +409,13 @@ impl Coordinator {
             let mut waits = standing.is_awaiting;
             if standing.has_dissent || now_us >= round.until_us {
                 self.rounds.contest(round, partition, now_us);
-                waits = waiter.insists && (round.widen(cx, &self.peers, partition) || waits);
+                waits = waiter.insists && (round.widen(cx, cx.peers, partition) || waits);
             }
             // No answer from another zone can complete a local quorum.
             let counts =
                 |node| waiter.by == Asker::Retry || waiter.needed.depends_on(node) || waiter.wanted.depends_on(node);
             // After a dissent, a read phase is faster than the wait for a peer whose link seems to be cut.
-            let is_cut = |node| self.peers.is_late(node) || self.forwards.uses_relay(node);
+            let is_cut = |node| cx.peers.is_late(node) || uses_relay(node);
             let may_help = |node| counts(node) && !(standing.has_dissent && is_cut(node));
             if waits && now_us < round.until_us && round.subject(partition).awaited().any(may_help) {
                 return None;
@@ -359,43 +434,13 @@ impl Coordinator {
         })
     }
 
-    /// Continues the requests that wait for a question, in order of arrival.
-    fn end_question(
-        &mut self,
-        cx: &mut RequestContext,
-        ticket: Ticket,
-        outcome: Confirmation,
-    ) -> Result<(), StoreError> {
-        let Some(question) = self.questions.0.remove(&ticket) else { return Ok(()) };
-        if let Asker::Unit(unit) = question.by {
-            let claimant = self.units.claimant(&question.key, unit).and_then(|waiting| self.running.get_mut(&waiting));
-            let probe = self.bundles.probes.get_mut(&(question.partition, unit));
-            let early = claimant.map(|running| &mut running.confirmation).or(probe.map(|(_, asked)| asked));
-            let held = self.units.confirmation(&question.key, unit).into_iter().chain(early);
-            let asking = held.filter(|it| matches!(it, Confirmation::Asked(asked) if *asked == ticket));
-            asking.for_each(|held| *held = outcome.clone());
-        }
-        for waiting in question.waiting {
-            let Some(mut running) = self.unpark(waiting) else { continue };
-            match question.by {
-                _ if running.bundle().is_some() => running.confirmation = outcome.clone(),
-                // The client may have retried at another node during the wait, and the owners were not asked about that.
-                Asker::Unit(_) => running.request.fresh &= running.needs.is_read() || running.is_waited_for(cx),
-                Asker::Read | Asker::Write | Asker::Retry | Asker::Zone => running.confirmation = outcome.clone(),
-            }
-            running.stage = Stage::Starting;
-            self.begin(cx, running)?;
-        }
-        Ok(())
-    }
-
     /// Makes a request begin again at the end of an open question.
-    pub(in crate::node::coordinator) fn await_question(&mut self, mut running: Box<InFlightRequest>, asked: Ticket) {
-        let ticket = self.ticket();
+    fn await_question(&mut self, cx: &mut RequestContext, mut running: Box<InFlightRequest>, asked: Ticket) -> Next {
+        let ticket = cx.ticket();
         let question = self.questions.0.get_mut(&asked).expect("the question is open");
         question.waiting.push(ticket);
         (running.stage, running.wake_us) = (Stage::Confirming, running.deadline_us);
-        self.park(ticket, running);
+        Next::Wait(ticket, running)
     }
 
     /// Asks for the confirmation of the bundle that follows a probe, unless that bundle will bring a voucher.
@@ -408,24 +453,28 @@ impl Coordinator {
         let Origin::Peer { node, .. } = running.origin else { return Ok(()) };
         let will_vouch = cx.view.is_owner(running.partition, node) && pair_of(cx, running, node).is_some();
         let confirmation = if will_vouch { Confirmation::Unasked } else { self.ask_contexts(cx, running, Some(unit))? };
-        self.bundles.note_probe((running.partition, unit), cx.now.mono_us, confirmation);
+        if self.probes.len() >= PROBES_MAX {
+            self.probes.clear();
+        }
+        self.probes.entry((running.partition, unit)).or_insert((cx.now.mono_us, confirmation));
         Ok(())
     }
 
     /// Returns a bundle once its confirmation is given or refused. Its voucher, its probe or its lock may save the question.
+    /// `of_lock` is the confirmation of that lock.
     pub(in crate::node::coordinator) fn confirm_bundle(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
-    ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
+        of_lock: Option<Confirmation>,
+    ) -> Result<Gate, StoreError> {
         let unit = running.lock_id().map_or(0, |lock_id| lock_id.unit);
-        let (probed_us, early) = self.bundles.probes.remove(&(running.partition, unit)).unzip();
+        let (probed_us, early) = self.probes.remove(&(running.partition, unit)).unzip();
         if let Confirmation::Vouched(theirs) = &running.confirmation {
             running.confirmation = self.redeem(cx, &running, theirs, probed_us)?;
         }
         if matches!(running.confirmation, Confirmation::Unasked) {
-            let early = early.or_else(|| self.units.confirmation(&running.request.key, unit).cloned());
-            running.confirmation = match early {
+            running.confirmation = match early.or(of_lock) {
                 Some(early) if early.lasts(cx.now.mono_us) => early,
                 _ => self.ask_contexts(cx, &running, Some(unit))?,
             };
@@ -433,25 +482,25 @@ impl Coordinator {
         if let Confirmation::Asked(asked) = running.confirmation
             && self.questions.is_open(asked)
         {
-            self.await_question(running, asked);
-            return Ok(None);
+            return Ok(Break(self.await_question(cx, running, asked)));
         }
-        Ok(Some(running))
+        Ok(Continue(running))
     }
 
     /// Returns the request if its read phase may begin, with `confirmed` set if that phase needs no other replica.
-    /// `has_demand` is true if the request's session needs writes that the local replica may lack.
+    /// `has_demand` is true if the request's session needs writes that the local replica may lack. `of_lock` is the
+    /// confirmation of the lock under which the request runs.
     pub(in crate::node::coordinator) fn pass_confirmation(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         has_demand: bool,
-    ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
-        let mut confirmation = running.confirmation.clone();
-        if let (Confirmation::Unasked, Some(lock_id)) = (&confirmation, running.lock_id()) {
-            confirmation =
-                self.units.confirmation(&running.request.key, lock_id.unit).map_or(confirmation, |held| held.clone());
-        }
+        of_lock: Option<Confirmation>,
+    ) -> Result<Gate, StoreError> {
+        let mut confirmation = match (&running.confirmation, of_lock) {
+            (Confirmation::Unasked, Some(of_lock)) => of_lock,
+            (own, _) => own.clone(),
+        };
         let (needs, is_wanted) = (running.needs, running.wants_confirmation());
         // The owner that has left this very request unanswered gets its chance to reply only in a read phase.
         let may_ask = !has_demand && running.unit.part == Part::None && running.unanswered_forward.is_none();
@@ -476,24 +525,21 @@ impl Coordinator {
         running.confirmed = match confirmation {
             Confirmation::Given(confirmed) if !has_demand && confirmed.serves(cx, &running)? => Some(confirmed),
             Confirmation::Asked(asked) if gains && !has_demand && self.questions.is_open(asked) => {
-                self.await_question(running, asked);
-                return Ok(None);
+                return Ok(Break(self.await_question(cx, running, asked)));
             }
             _ => None,
         };
         if running.unit.part == Part::Tried && running.confirmed.is_none() {
             let error = RequestError::Overloaded("the command must read other replicas".into());
-            return self.finish(cx, running, Err(error)).map(|()| None);
+            return Ok(Break(Next::Finish(running, Err(error))));
         }
-        if running.confirmed.as_ref().is_some_and(|it| it.is_for_one_write()) && !self.try_lock_key(&mut running) {
-            self.await_key(cx, running, None);
-            return Ok(None);
+        if running.confirmed.as_ref().is_some_and(|it| it.is_for_one_write()) && !cx.requests.try_lock_key(&mut running)
+        {
+            return Ok(Break(await_key(cx, running, None)));
         }
-        if let Some(confirmed) = running.confirmed.as_ref().filter(|_| running.unit.part == Part::None) {
-            self.send_overdue_bundles(cx, &running, confirmed.contexts())?;
-        }
+
         self.note_confirmation(&running);
         cx.stats.add("confirmed_requests_total", u64::from(running.confirmed.is_some()));
-        Ok(Some(running))
+        Ok(Continue(running))
     }
 }

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeSet;
 
+use super::Confirmer;
 use super::confirmation::Confirmation;
 use crate::data::id::Partition;
+use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::request::InFlightRequest;
-use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::storage::StoreError;
 
 /// Within this many rounds after an interruption, anti-entropy has found out which partitions lack writes.
@@ -38,7 +39,7 @@ impl InFlightRequest {
     }
 }
 
-impl Coordinator {
+impl Confirmer {
     /// Puts all copies in doubt.
     pub(crate) fn note_interruption(&mut self, now_us: u64) {
         self.interruption = Interruption { at_us: Some(now_us), confirmed: BTreeSet::new() };
@@ -65,7 +66,7 @@ impl Coordinator {
         }
         // A transaction or script acts on the reply, so it also allows for an interruption that this node has not noticed.
         let mut earlier = view.coordinators(partition).take_while(|owner| *owner != me);
-        if running.unit.action.is_some() || earlier.any(|owner| self.hears(cx, owner)) {
+        if running.unit.action.is_some() || earlier.any(|owner| cx.hears(owner)) {
             return Ok(true);
         }
         let (Interruption { at_us, confirmed }, state) = (&self.interruption, cx.replica.state(cx.overlay, partition)?);

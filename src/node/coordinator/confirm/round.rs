@@ -12,24 +12,28 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use super::Confirmer;
 use super::light_read::LightRead;
-use crate::data::consistency::Ack;
+use crate::data::clock::Now;
+use crate::data::consistency::{Ack, Receipt};
 use crate::data::context::Context;
 use crate::data::id::{NodeId, OpId, Partition};
-use crate::data::op::Op;
+use crate::data::op::{Key, Op, RequestError, Response};
+use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::node_set::NodeMap;
 use crate::node::coordinator::quorum::Quorum;
-use crate::node::coordinator::{Coordinator, RequestContext, ack};
+use crate::node::coordinator::reply::push_answer;
+use crate::node::coordinator::waiting::{Requests, Stall, Waiting};
+use crate::node::coordinator::{Origin, ack};
 use crate::node::effects::Effects;
 use crate::node::health::Health;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::io::ShardOptions;
+use crate::node::io::{RequestTicket, ShardOptions};
 use crate::node::probes::{PeerLanes, Probed};
 use crate::node::replica::Replica;
 use crate::node::shortcuts::Shortcut;
 use crate::ring::capability::Capability;
 use crate::ring::view::View;
-use crate::storage::StoreError;
 use crate::wire::levels::{AskedOperation, LevelBody, Probe, ProbeReply};
 use crate::wire::message::Ticket;
 
@@ -106,7 +110,7 @@ impl Subject {
 }
 
 #[derive(Default)]
-pub(super) struct Round {
+pub(in crate::node::coordinator) struct Round {
     pub epoch: u64,
     asked_us: u64,
     /// The time at which the round asks the remaining owners too.
@@ -123,12 +127,17 @@ pub(super) struct Round {
     pub operations: Vec<AskedOperation>,
     /// The operations that a peer has reported as applied.
     pub known: Vec<OpId>,
-    pub reads: VecDeque<LightRead>,
-    /// The round's entries in `Coordinator::questions`.
-    pub questions: VecDeque<Ticket>,
+    pub(super) reads: VecDeque<LightRead>,
+    /// The round's entries in `Confirmer::questions`.
+    pub(super) questions: VecDeque<Ticket>,
 }
 
 impl Round {
+    /// Returns the numbers of light reads and of other questions that wait.
+    pub fn counts(&self) -> (usize, usize) {
+        (self.reads.len(), self.questions.len())
+    }
+
     fn due_us(&self) -> u64 {
         self.hedge_us.min(self.until_us).min(self.recheck_us.unwrap_or(u64::MAX))
     }
@@ -154,13 +163,18 @@ impl Round {
         self.subjects.binary_search_by_key(&partition, |subject| subject.partition)
     }
 
-    pub fn subject(&self, partition: Partition) -> &Subject {
+    pub(super) fn subject(&self, partition: Partition) -> &Subject {
         &self.subjects[self.place(partition).expect("a request has added its partition")]
     }
 
     /// Evaluates the answers about a partition. An owner with another context confirms the local copy if the local replica
     /// has all its dots, and its context passes `suffices`.
-    pub fn standing(&self, cx: &RequestContext, partition: Partition, suffices: impl Fn(&Context) -> bool) -> Standing {
+    pub(super) fn standing(
+        &self,
+        cx: &RequestContext,
+        partition: Partition,
+        suffices: impl Fn(&Context) -> bool,
+    ) -> Standing {
         let (subject, me) = (self.subject(partition), cx.options.me);
         let is_current = self.epoch == cx.view.epoch() && cx.replica.may_vouch(partition);
         let mut standing = Standing::default();
@@ -231,37 +245,17 @@ pub(in crate::node::coordinator) struct Rounds {
     /// The time until which each partition counts as contested.
     contested_us: BTreeMap<Partition, u64>,
     /// The number of light reads in all rounds.
-    pub reads: usize,
+    pub(super) reads: usize,
     /// The hashes of the keys of waiting reads, each with the kind of read whose size was last checked.
     pub(super) arrivals: BTreeMap<u64, Option<Discriminant<Op>>>,
     /// The pulls that rounds have asked for, and that the shard has yet to start.
-    pub pulls: Vec<(Partition, NodeId)>,
+    pulls: Vec<(Partition, NodeId)>,
     lanes: PeerLanes,
     spares: Vec<Round>,
     scratch: Vec<Probed>,
 }
 
 impl Rounds {
-    pub fn due_us(&self) -> Option<u64> {
-        self.timers.first().map(|(at_us, _)| *at_us)
-    }
-
-    /// Returns true if a round that began before `epoch` has not ended.
-    pub fn has_any_before(&self, epoch: u64) -> bool {
-        self.all().any(|round| round.epoch < epoch)
-    }
-
-    /// Reports the peers that the rounds which were sent by `until_us` still await.
-    pub fn expect_answers(&self, health: &mut Health, until_us: u64) {
-        for round in self.sent.values().filter(|round| round.asked_us <= until_us) {
-            for (node, answer) in round.answers() {
-                if let (Answer::Awaited(address), Some(asked_us)) = (answer, round.peers.get(*node)) {
-                    health.expect(*node, *address, *asked_us);
-                }
-            }
-        }
-    }
-
     pub(super) fn is_contested(&self, partition: Partition, now_us: u64) -> bool {
         self.contested_us.get(&partition).is_some_and(|until_us| now_us < *until_us)
     }
@@ -299,7 +293,7 @@ impl Rounds {
     }
 
     /// Keeps a round for as long as a request waits for it.
-    fn keep(&mut self, ticket: Ticket, mut round: Round) {
+    pub fn keep(&mut self, ticket: Ticket, mut round: Round) {
         if !round.reads.is_empty() || !round.questions.is_empty() {
             self.unsent.extend(round.answers().any(|(_, answer)| *answer == Answer::Unsent).then_some(ticket));
             self.timers.insert((round.due_us(), ticket));
@@ -310,6 +304,53 @@ impl Rounds {
             round.known.clear();
             (round.peers, round.recheck_us, round.fetched) = Default::default();
             self.spares.push(round);
+        }
+    }
+}
+
+impl Waiting for Rounds {
+    fn count(&self) -> usize {
+        self.reads
+    }
+
+    fn keys(&self) -> Vec<(Origin, &Key)> {
+        self.all().flat_map(|round| &round.reads).map(|read| (read.origin, &read.request.key)).collect()
+    }
+
+    #[inline]
+    fn due_us(&self) -> Option<u64> {
+        self.timers.first().map(|(at_us, _)| *at_us)
+    }
+
+    fn has_any_before(&self, epoch: u64) -> bool {
+        self.all().any(|round| round.epoch < epoch)
+    }
+
+    fn expect_answers(&self, peers: &mut Health, _: &View, _: NodeId, until_us: u64) {
+        for round in self.sent.values().filter(|round| round.asked_us <= until_us) {
+            for (node, answer) in round.answers() {
+                if let (Answer::Awaited(address), Some(asked_us)) = (answer, round.peers.get(*node)) {
+                    peers.expect(*node, *address, *asked_us);
+                }
+            }
+        }
+    }
+
+    /// A read creates no write.
+    fn cancel(&mut self, _: &BTreeSet<RequestTicket>) {}
+
+    fn postpone(&mut self, Stall { now_us, lost_us, .. }: Stall, _: &Health) {
+        self.all_mut().for_each(|round| round.skip_stall(now_us));
+        let reads = self.all_mut().flat_map(|round| &mut round.reads);
+        for read in reads.filter(|read| matches!(read.origin, Origin::Door { sole: true, .. })) {
+            read.started_us = now_us.min(read.started_us + lost_us);
+        }
+    }
+
+    fn fail_all(&mut self, _: &View, out: &mut Effects, _: Now, error: &dyn Fn(bool) -> RequestError) {
+        for read in std::mem::take(self).all_mut().flat_map(|round| round.reads.drain(..)) {
+            let response = Response { result: Err(error(false)), receipt: Receipt::default() };
+            push_answer(out, read.origin, read.partition, response);
         }
     }
 }
@@ -328,7 +369,7 @@ pub(super) fn fewest<'a>(
     (0..=peers.len()).map(|count| &peers[..count]).find(|some| is_met(&acks_of(cx, some)))
 }
 
-impl Coordinator {
+impl Confirmer {
     /// Returns the other owners that a round may ask and that usually answer within `patience_us`, best first. A peer that
     /// the batch asks anyway costs no further message.
     pub(super) fn round_peers(
@@ -344,14 +385,14 @@ impl Coordinator {
         let answers = |node: &NodeId| {
             *node != cx.options.me
                 && cx.view.is_up(*node)
-                && !self.peers.is_unresponsive(*node)
-                && self.peers.high_us(*node) < patience_us
+                && !cx.peers.is_unresponsive(*node)
+                && cx.peers.high_us(*node) < patience_us
         };
         let is_asked = |node| self.rounds.joining.as_ref().is_some_and(|round| round.peers.contains(node));
         let mut peers: SmallVec<[NodeId; 4]> = cx.view.owners(partition).filter(answers).collect();
         peers.sort_by_key(|node| {
-            let is_late = self.peers.is_late(*node) || self.peers.is_slow(*node, cx.view.owners(partition));
-            (quorum.is_far(*node), cx.view.yields(*node), is_late, !is_asked(*node), self.peers.hedge_us([*node], []))
+            let is_late = cx.peers.is_late(*node) || cx.peers.is_slow(*node, cx.view.owners(partition));
+            (quorum.is_far(*node), cx.view.yields(*node), is_late, !is_asked(*node), cx.peers.hedge_us([*node], []))
         });
         peers
     }
@@ -394,8 +435,9 @@ impl Coordinator {
     }
 
     /// Sends the questions of the batch that ends. They must follow its writes, which their digests include.
-    pub(crate) fn send_rounds(
+    pub(in crate::node::coordinator) fn send_rounds(
         &mut self,
+        (requests, peers): (&mut Requests, &Health),
         replica: &mut Replica,
         view: &View,
         options: &ShardOptions,
@@ -407,12 +449,11 @@ impl Coordinator {
                 let asked = || subject.answers.iter().map(|(node, _)| *node);
                 let is_spare =
                     |node: &NodeId| *node != options.me && view.is_up(*node) && asked().all(|it| it != *node);
-                self.peers.hedge_us(asked(), view.owners(subject.partition).filter(is_spare))
+                peers.hedge_us(asked(), view.owners(subject.partition).filter(is_spare))
             };
             let asking = round.subjects.iter().filter(|subject| !subject.answers.is_empty());
             round.hedge_us = round.asked_us + asking.map(delay_us).max().unwrap_or(0);
-            let ticket = self.ticket();
-            self.rounds.keep(ticket, round);
+            self.rounds.keep(requests.ticket(), round);
         }
         let Rounds { unsent, sent, lanes, scratch, .. } = &mut self.rounds;
         for ticket in unsent.drain(..) {
@@ -436,15 +477,16 @@ impl Coordinator {
     }
 
     /// Handles the reply to the question that was addressed to the partition `address`. It declines the partitions that it omits.
-    pub(crate) fn take_round_reply(
+    /// Returns the round, which the caller advances and gives back.
+    pub(in crate::node::coordinator) fn take_round_reply(
         &mut self,
-        cx: &mut RequestContext,
+        cx: &RequestContext,
         (from, address): (NodeId, Partition),
         reply: ProbeReply,
         known: Vec<OpId>,
-    ) -> Result<(), StoreError> {
+    ) -> Option<(Ticket, Round)> {
         let (ticket, now_us) = (reply.round, cx.now.mono_us);
-        let Some(mut round) = self.rounds.take(ticket) else { return Ok(()) };
+        let mut round = self.rounds.take(ticket)?;
         self.rounds.lanes.learn(from, &reply);
         round.known.extend(known);
         // A late answer would not show that a write has since been retried at another node.
@@ -455,52 +497,40 @@ impl Coordinator {
             }
         }
         round.give_up(from, Some(address));
-        self.advance_round(cx, ticket, round)
+        Some((ticket, round))
     }
 
-    /// Hedges the rounds whose peers are slow, and ends those whose time is over.
-    pub(in crate::node::coordinator) fn wake_rounds(&mut self, cx: &mut RequestContext) -> Result<(), StoreError> {
+    /// Returns the round whose timer is the earliest, if that timer is due. Hedges it first if its peers are slow.
+    pub(in crate::node::coordinator) fn take_due_round(&mut self, cx: &mut RequestContext) -> Option<(Ticket, Round)> {
         let now_us = cx.now.mono_us;
-        while let Some((_, ticket)) = self.rounds.timers.first().copied().filter(|(at_us, _)| *at_us <= now_us) {
-            let mut round = self.rounds.take(ticket).expect("a timer belongs to a sent round");
-            let is_slow = |it: &&Subject| it.answers.iter().any(|(_, answer)| matches!(answer, Answer::Awaited(_)));
-            let slow: Vec<Partition> = round.subjects.iter().filter(is_slow).map(|it| it.partition).collect();
-            round.recheck_us = None;
-            if round.hedge_us <= now_us && now_us < round.until_us {
-                round.hedge_us = u64::MAX;
-                cx.stats.add("hedges_total", 1);
-                for partition in slow {
-                    round.widen(cx, &self.peers, partition);
-                }
+        let (_, ticket) = self.rounds.timers.first().copied().filter(|(at_us, _)| *at_us <= now_us)?;
+        let mut round = self.rounds.take(ticket).expect("a timer belongs to a sent round");
+        let is_slow = |it: &&Subject| it.answers.iter().any(|(_, answer)| matches!(answer, Answer::Awaited(_)));
+        let slow: Vec<Partition> = round.subjects.iter().filter(is_slow).map(|it| it.partition).collect();
+        round.recheck_us = None;
+        if round.hedge_us <= now_us && now_us < round.until_us {
+            round.hedge_us = u64::MAX;
+            cx.stats.add("hedges_total", 1);
+            for partition in slow {
+                round.widen(cx, cx.peers, partition);
             }
-            self.advance_round(cx, ticket, round)?;
         }
-        Ok(())
+        Some((ticket, round))
     }
 
-    /// Stops waiting for a peer that is unresponsive, or whose link has broken.
-    pub(in crate::node::coordinator) fn leave_out_of_rounds(
-        &mut self,
-        cx: &mut RequestContext,
-        peer: NodeId,
-    ) -> Result<(), StoreError> {
+    /// Leaves `peer` out of the batch's round. Returns the tickets of the earlier rounds, which may await it too.
+    pub(in crate::node::coordinator) fn leave_out(&mut self, peer: NodeId) -> Vec<Ticket> {
         if let Some(round) = &mut self.rounds.joining {
             round.give_up(peer, None);
         }
-        for ticket in self.rounds.sent.keys().copied().collect::<Vec<_>>() {
-            let Some(mut round) = self.rounds.take(ticket) else { continue };
-            round.give_up(peer, None);
-            self.advance_round(cx, ticket, round)?;
-        }
-        Ok(())
+        self.rounds.sent.keys().copied().collect()
     }
 
-    /// Continues the requests whose answers suffice, or can no longer suffice. The reads come first, while the writes have
-    /// not changed their partitions yet.
-    fn advance_round(&mut self, cx: &mut RequestContext, ticket: Ticket, mut round: Round) -> Result<(), StoreError> {
-        let result = self.advance_reads(cx, &mut round).and_then(|()| self.advance_questions(cx, &mut round));
-        self.rounds.keep(ticket, round);
-        result
+    /// Returns a round that no longer waits for `peer`.
+    pub(in crate::node::coordinator) fn take_round_without(&mut self, ticket: Ticket, peer: NodeId) -> Option<Round> {
+        let mut round = self.rounds.take(ticket)?;
+        round.give_up(peer, None);
+        Some(round)
     }
 }
 

@@ -12,7 +12,7 @@ use crate::data::id::Dot;
 use crate::data::mutation::Effect;
 use crate::data::object::Object;
 use crate::data::path::{Component, Path, key_prefix, row_key};
-use crate::node::coordinator::RequestContext;
+use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::request::InFlightRequest;
 use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::write::decision::WriteDecision;

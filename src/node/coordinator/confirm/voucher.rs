@@ -11,13 +11,16 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::confirmation::may_confirm;
+use super::{Confirmer, OwnerReply};
 use crate::data::consistency::Receipt;
 use crate::data::context::{Context, Interval};
 use crate::data::id::{Dot, NodeId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::op::{Reply, Response};
+use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
-use crate::node::coordinator::{AWAITED_US, Coordinator, Origin, RequestContext, ack, missing, write_quorum};
+use crate::node::coordinator::waiting::Waiting;
+use crate::node::coordinator::{AWAITED_US, Origin, ack, missing, write_quorum};
 use crate::node::injected_bugs::InjectedBug;
 use crate::storage::StoreError;
 use crate::wire::codec;
@@ -97,7 +100,7 @@ pub(in crate::node::coordinator) fn is_small(reply: &Reply) -> bool {
     codec::encoded_len(reply) <= SMALL_BYTES_MAX
 }
 
-impl Coordinator {
+impl Confirmer {
     /// Notes a write that is stored here. If it is confirmed, and its sender's copy will complete the quorum, sends its reply ahead.
     pub(in crate::node::coordinator) fn answer_early(
         &mut self,
@@ -134,32 +137,32 @@ impl Coordinator {
         }
     }
 
-    /// Passes an early reply on if this replica has its write, and otherwise keeps it. The ordinary reply follows in any case.
-    pub(crate) fn take_early_reply(
+    /// Returns an early reply if this replica has its write, and otherwise keeps it. The ordinary reply follows in any case.
+    pub(in crate::node::coordinator) fn take_early_reply(
         &mut self,
         cx: &mut RequestContext,
         (from, partition): (NodeId, Partition),
         early: EarlyReply,
-    ) -> Result<(), StoreError> {
+    ) -> Result<Option<OwnerReply>, StoreError> {
         // The reply's quorum counts this replica.
         if cx.replica.is_replaying(partition) {
-            return Ok(());
+            return Ok(None);
         }
         let write = Interval { incarnation: early.last.incarnation, first: early.first, last: early.last.counter };
         if cx.replica.state(cx.overlay, partition)?.seen.missing_in(write).next().is_none()
             || cx.options.planted == InjectedBug::EarlyRepliesUnchecked
         {
-            return self.take_forward_reply(cx, from, early.ticket, *early.response, None);
+            return Ok(Some(OwnerReply { from, ticket: early.ticket, response: *early.response }));
         }
         let waits =
-            |ticket: &Ticket| self.running.get(ticket).is_some_and(|it| matches!(it.stage, Stage::Forwarded { .. }));
-        if self.vouchers.early.len() > 2 * self.running.len() {
+            |ticket: &Ticket| cx.requests.get(ticket).is_some_and(|it| matches!(it.stage, Stage::Forwarded { .. }));
+        if self.vouchers.early.len() > 2 * cx.requests.count() {
             self.vouchers.early.retain(|_, (_, early)| waits(&early.ticket));
         }
         if waits(&early.ticket) {
             self.vouchers.early.insert((partition, early.last), (from, early));
         }
-        Ok(())
+        Ok(None)
     }
 
     /// Removes and returns the early reply that waits for `delta`, with its sender.

@@ -7,15 +7,17 @@
 use std::collections::BTreeMap;
 
 use super::zone_voucher::POLL_US;
+use super::{Confirmer, OwnerReply};
 use crate::data::consistency::{Ack, Receipt};
 use crate::data::context::Context;
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Reply, Response};
+use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::node_set::NodeMap;
 use crate::node::coordinator::request::InFlightRequest;
-use crate::node::coordinator::{Coordinator, Origin, RequestContext, ack, missing, write_quorum};
+use crate::node::coordinator::waiting::Waiting;
+use crate::node::coordinator::{Origin, ack, missing, write_quorum};
 use crate::node::injected_bugs::InjectedBug;
-use crate::storage::StoreError;
 use crate::wire::codec;
 use crate::wire::levels::LevelBody;
 use crate::wire::message::Ticket;
@@ -34,7 +36,7 @@ struct HeldReply {
 }
 
 /// The dots that `sender`, which may be this node, needs in the local replica.
-struct Awaited {
+pub(in crate::node::coordinator) struct Awaited {
     sender: NodeId,
     partition: Partition,
     ticket: Ticket,
@@ -48,7 +50,7 @@ pub(in crate::node::coordinator) struct ZoneReplies {
     /// At most twice as many as the requests in flight at the latest insertion, plus one.
     held: BTreeMap<Ticket, HeldReply>,
     awaited: Vec<Awaited>,
-    pub due_us: Option<u64>,
+    pub(super) due_us: Option<u64>,
 }
 
 impl InFlightRequest {
@@ -75,7 +77,7 @@ impl InFlightRequest {
     }
 }
 
-impl Coordinator {
+impl Confirmer {
     /// Keeps a coordinator's reply, and asks the owners in this zone to report when they have the dots of `seen`.
     pub(crate) fn hold_zone_reply(
         &mut self,
@@ -85,10 +87,10 @@ impl Coordinator {
         response: Response,
         seen: &Context,
     ) {
-        let Some(running) = self.running.get(&ticket) else { return };
+        let Some(running) = cx.requests.get(&ticket) else { return };
         let (partition, owners) = (running.partition, running.zone_owners(cx));
-        if self.zone_replies.held.len() > 2 * self.running.len() {
-            self.zone_replies.held.retain(|ticket, _| self.running.contains_key(ticket));
+        if self.zone_replies.held.len() > 2 * cx.requests.count() {
+            self.zone_replies.held.retain(|ticket, _| cx.requests.get(ticket).is_some());
         }
         let acks = NodeMap::from_iter([(coordinator, ack(cx, coordinator, None, false))]);
         self.zone_replies.held.insert(ticket, HeldReply { coordinator, response, acks });
@@ -114,52 +116,52 @@ impl Coordinator {
         }
     }
 
-    /// Acknowledges the awaited dots that have arrived.
-    pub(in crate::node::coordinator) fn advance_zone_replies(
-        &mut self,
-        cx: &mut RequestContext,
-    ) -> Result<(), StoreError> {
-        let now_us = cx.now.mono_us;
-        if self.zone_replies.due_us.take_if(|due_us| *due_us <= now_us).is_none() {
-            return Ok(());
-        }
-        for awaited in std::mem::take(&mut self.zone_replies.awaited) {
-            let Awaited { sender, partition, ticket, until_us, .. } = awaited;
-            let state = cx.replica.loaded(partition).filter(|_| cx.replica.may_vouch(partition));
-            let is_stored = state.is_some_and(|state| state.seen.covers(&awaited.seen))
-                || cx.options.planted == InjectedBug::ZoneRepliesUnchecked;
-            if is_stored && sender == cx.options.me {
-                self.take_zone_ack(cx, sender, ticket)?;
-            } else if is_stored {
-                cx.out.send_level(sender, partition, LevelBody::Zone { ticket, body: ZoneBody::Stored });
-            } else if now_us < until_us {
-                self.zone_replies.awaited.push(awaited);
-                self.zone_replies.due_us = Some(now_us + POLL_US);
-            }
-        }
-        Ok(())
+    /// Returns the awaited dots, if it is time to pass each to [`Self::check_dots`].
+    #[inline]
+    pub(in crate::node::coordinator) fn take_due_dots(&mut self, now_us: u64) -> Vec<Awaited> {
+        let ZoneReplies { awaited, due_us, .. } = &mut self.zone_replies;
+        due_us.take_if(|due_us| *due_us <= now_us).map(|_| std::mem::take(awaited)).unwrap_or_default()
     }
 
-    /// Counts the owner `from` for a held reply, and passes that reply on if it then meets its write level.
-    pub(crate) fn take_zone_ack(
+    /// Acknowledges the awaited dots if they have arrived. Returns the held reply that then meets its write level, if one does.
+    pub(in crate::node::coordinator) fn check_dots(
         &mut self,
         cx: &mut RequestContext,
+        awaited: Awaited,
+    ) -> Option<OwnerReply> {
+        let now_us = cx.now.mono_us;
+        let Awaited { sender, partition, ticket, until_us, .. } = awaited;
+        let state = cx.replica.loaded(partition).filter(|_| cx.replica.may_vouch(partition));
+        let is_stored = state.is_some_and(|state| state.seen.covers(&awaited.seen))
+            || cx.options.planted == InjectedBug::ZoneRepliesUnchecked;
+        if is_stored && sender == cx.options.me {
+            return self.take_zone_ack(cx, sender, ticket);
+        } else if is_stored {
+            cx.out.send_level(sender, partition, LevelBody::Zone { ticket, body: ZoneBody::Stored });
+        } else if now_us < until_us {
+            self.zone_replies.awaited.push(awaited);
+            self.zone_replies.due_us = Some(now_us + POLL_US);
+        }
+        None
+    }
+
+    /// Counts the owner `from` for a held reply, and returns that reply if it then meets its write level.
+    pub(in crate::node::coordinator) fn take_zone_ack(
+        &mut self,
+        cx: &RequestContext,
         from: NodeId,
         ticket: Ticket,
-    ) -> Result<(), StoreError> {
-        let (Some(mut held), Some(running)) = (self.zone_replies.held.remove(&ticket), self.running.get(&ticket))
-        else {
-            return Ok(());
-        };
+    ) -> Option<OwnerReply> {
+        let (mut held, running) = self.zone_replies.held.remove(&ticket).zip(cx.requests.get(&ticket))?;
         held.acks.insert(from, ack(cx, from, None, false));
         let quorum = write_quorum(cx, running);
         if !quorum.met(&held.acks) {
             self.zone_replies.held.insert(ticket, held);
-            return Ok(());
+            return None;
         }
         let receipt = &mut held.response.receipt;
         quorum.summarize(&held.acks, receipt);
         receipt.missing = missing(cx.view, running.partition, &receipt.acks);
-        self.take_forward_reply(cx, held.coordinator, ticket, held.response, None)
+        Some(OwnerReply { from: held.coordinator, ticket, response: held.response })
     }
 }

@@ -4,15 +4,19 @@
 //! newer than the request, like the answer to a round. A request whose vouchers are missing or insufficient asks for itself.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::ControlFlow::{Break, Continue};
 
+use super::Confirmer;
 use super::confirmation::{Confirmation, may_confirm, quorums};
 use super::round::{TIME_PARTS, acks_of};
 use crate::data::context::Context;
 use crate::data::id::NodeId;
+use crate::node::coordinator::Origin;
+use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::forwarding::lease::is_void;
+use crate::node::coordinator::next::{Gate, Next, Step};
 use crate::node::coordinator::node_set::NodeMap;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
-use crate::node::coordinator::{Coordinator, Origin, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::storage::StoreError;
 use crate::wire::levels::LevelBody;
@@ -37,7 +41,7 @@ pub(in crate::node::coordinator) struct ZoneVouchers {
     order: VecDeque<ForwardId>,
     /// The parked requests in order of arrival, each with the end of its wait.
     waiting: Vec<(Ticket, ForwardId, u64)>,
-    pub due_us: Option<u64>,
+    pub(super) due_us: Option<u64>,
 }
 
 impl InFlightRequest {
@@ -63,7 +67,7 @@ impl InFlightRequest {
     }
 }
 
-impl Coordinator {
+impl Confirmer {
     pub(crate) fn take_zone_voucher(
         &mut self,
         cx: &RequestContext,
@@ -87,59 +91,59 @@ impl Coordinator {
     #[inline]
     pub(in crate::node::coordinator) fn pass_zone_vouchers(
         &mut self,
-        cx: &RequestContext,
+        cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
-    ) -> Option<Box<InFlightRequest>> {
-        let Origin::Peer { node, ticket } = running.origin else { return Some(running) };
+    ) -> Gate {
+        let Origin::Peer { node, ticket } = running.origin else { return Continue(running) };
         // A sender that needs a relay asks for no vouchers.
-        if !running.takes_zone_vouchers(cx, cx.options.me) || !self.hears(cx, node) {
-            return Some(running);
+        if !running.takes_zone_vouchers(cx, cx.options.me) || !cx.hears(node) {
+            return Continue(running);
         }
-        let wait_us = (WAIT_US + self.peers.round_trip_us(node) / 2).min(running.remaining_us(cx) / TIME_PARTS);
-        let own = self.ticket();
+        let wait_us = (WAIT_US + cx.peers.round_trip_us(node) / 2).min(running.remaining_us(cx) / TIME_PARTS);
+        let own = cx.ticket();
         self.zone_vouchers.waiting.push((own, (node, ticket, running.epoch), cx.now.mono_us + wait_us));
         self.zone_vouchers.due_us = Some(cx.now.mono_us);
         (running.stage, running.wake_us) = (Stage::Confirming, running.deadline_us);
-        self.park(own, running);
-        None
+        Break(Next::Wait(own, running))
     }
 
-    /// Begins the requests whose vouchers suffice, or can no longer suffice.
-    pub(in crate::node::coordinator) fn advance_zone_vouchers(
+    /// Returns the requests that wait for vouchers, if it is time to pass each to [`Self::check_zone_vouchers`].
+    #[inline]
+    pub(in crate::node::coordinator) fn take_due_vouchers(&mut self, now_us: u64) -> Vec<(Ticket, ForwardId, u64)> {
+        let ZoneVouchers { waiting, due_us, .. } = &mut self.zone_vouchers;
+        due_us.take_if(|due_us| *due_us <= now_us).map(|_| std::mem::take(waiting)).unwrap_or_default()
+    }
+
+    /// Begins a request if its vouchers suffice, or can no longer suffice.
+    pub(in crate::node::coordinator) fn check_zone_vouchers(
         &mut self,
         cx: &mut RequestContext,
-    ) -> Result<(), StoreError> {
-        let now_us = cx.now.mono_us;
-        if self.zone_vouchers.due_us.take_if(|due_us| *due_us <= now_us).is_none() {
-            return Ok(());
+        (ticket, id, until_us): (Ticket, ForwardId, u64),
+    ) -> Step {
+        let Some(running) = cx.requests.get(&ticket) else { return Ok(Next::Done) };
+        let (epoch, partition, now_us) = (running.epoch, running.partition, cx.now.mono_us);
+        let may_redeem = epoch == cx.view.epoch() && may_confirm(cx, partition)?;
+        let running = cx.requests.get(&ticket).filter(|_| may_redeem);
+        let confirmation = running.map_or(Some(Confirmation::Unasked), |it| self.redeem_zone_vouchers(cx, it, id));
+        if confirmation.is_none() && now_us < until_us {
+            self.zone_vouchers.waiting.push((ticket, id, until_us));
+            self.zone_vouchers.due_us = Some(now_us + POLL_US);
+        } else if let Some(mut running) = cx.requests.unpark(ticket) {
+            self.zone_vouchers.received.remove(&id);
+            (running.stage, running.confirmation) = (Stage::Starting, confirmation.unwrap_or_default());
+            return Ok(Next::Begin(running));
         }
-        for (ticket, id, until_us) in std::mem::take(&mut self.zone_vouchers.waiting) {
-            let Some(running) = self.running.get(&ticket) else { continue };
-            let confirmation = self.redeem_zone_vouchers(cx, running, id)?;
-            if confirmation.is_none() && now_us < until_us {
-                self.zone_vouchers.waiting.push((ticket, id, until_us));
-                self.zone_vouchers.due_us = Some(now_us + POLL_US);
-            } else if let Some(mut running) = self.unpark(ticket) {
-                self.zone_vouchers.received.remove(&id);
-                (running.stage, running.confirmation) = (Stage::Starting, confirmation.unwrap_or_default());
-                self.begin(cx, running)?;
-            }
-        }
-        Ok(())
+        Ok(Next::Done)
     }
 
     /// Returns the confirmation that the vouchers give, `Unasked` if they will give none, or `None` while they still may.
     fn redeem_zone_vouchers(
         &self,
-        cx: &mut RequestContext,
+        cx: &RequestContext,
         running: &InFlightRequest,
         id: ForwardId,
-    ) -> Result<Option<Confirmation>, StoreError> {
-        let may_redeem = running.epoch == cx.view.epoch() && may_confirm(cx, running.partition)?;
-        let cx = &*cx;
-        let Some(state) = cx.replica.loaded(running.partition).filter(|_| may_redeem) else {
-            return Ok(Some(Confirmation::Unasked));
-        };
+    ) -> Option<Confirmation> {
+        let Some(state) = cx.replica.loaded(running.partition) else { return Some(Confirmation::Unasked) };
         let is_trusting = cx.options.planted == InjectedBug::ZoneVouchersUncompared;
         let (mut covered, mut possible, mut shared) = (Vec::new(), Vec::new(), None::<Context>);
         for owner in running.zone_owners(cx) {
@@ -149,16 +153,16 @@ impl Coordinator {
                     shared = Some(shared.map_or_else(|| theirs.clone(), |shared| shared.intersection(theirs)));
                 }
                 Some(None) => continue,
-                None if !self.hears(cx, owner) => continue,
+                None if !cx.hears(owner) => continue,
                 Some(Some(_)) | None => {}
             }
             possible.push(owner);
         }
         let needed = quorums(cx, running);
         let suffice = |owners: &[NodeId]| !owners.is_empty() && needed.iter().all(|it| it.met(&acks_of(cx, owners)));
-        Ok(match shared.filter(|_| suffice(&covered)) {
+        match shared.filter(|_| suffice(&covered)) {
             Some(shared) => Some(Confirmation::by_zone(acks_of(cx, &covered), shared, running.epoch, state.forgotten)),
             None => (!suffice(&possible)).then_some(Confirmation::Unasked),
-        })
+        }
     }
 }

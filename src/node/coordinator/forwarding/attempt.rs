@@ -2,23 +2,26 @@
 //!
 //! A sender starts no other attempt of a write before the lease has ended, unless the owner has replied or its process is dead.
 
+use std::ops::ControlFlow::{Break, Continue};
+
 use super::copies::sequence_of;
-use super::inquiry::{Abandoned, Inquiry};
+use super::inquiry::{Abandoned, Inquiry, take_inquiry_reply};
 use super::lease::{LEASE_MAX_US, Lease, is_leased, with_place};
-use super::reach::Reach;
-use super::{CHECK_US, Way};
+use super::reach::{Reach, takeover_us};
+use super::send::{Affinity, UNRESPONSIVE_US, reads_one_replica, send_forward, unpark_forwarded};
+use super::succession::{POLL_MS, passed_on};
+use super::{CHECK_US, Forwarder, Way};
 use crate::data::id::NodeId;
 use crate::data::op::{RequestError, Response};
 use crate::data::rerun::Rerun;
-use crate::node::coordinator::admit::is_at_limit;
+use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::errors::is_from_busy_owner;
-use crate::node::coordinator::forward::{Affinity, UNRESPONSIVE_US, reads_one_replica};
+use crate::node::coordinator::life::admit::is_at_limit;
+use crate::node::coordinator::next::{Gate, Next, Step};
 use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
-use crate::node::coordinator::succession::{POLL_MS, passed_on};
 use crate::node::coordinator::unit::bundle::HEARD_US;
 use crate::node::coordinator::unit::lock::is_still_waiting;
-use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::storage::StoreError;
 use crate::wire::forwarding::{ForwardingBody, Relayed};
 use crate::wire::message::Ticket;
@@ -111,11 +114,6 @@ impl Attempt {
         self.rule == Rule::Hedged
     }
 
-    /// Notes that the link has broken, so that the request or its reply may be lost.
-    pub fn lose_link(&mut self, now_us: u64) {
-        self.until_us = self.until_us.min(now_us);
-    }
-
     pub fn postpone(&mut self, stalled_us: u64) {
         self.until_us = self.until_us.saturating_add(stalled_us);
     }
@@ -123,6 +121,15 @@ impl Attempt {
     /// Keeps the request or its reply from counting as lost before `until_us`.
     pub fn listen_until(&mut self, until_us: u64) {
         self.until_us = self.until_us.max(until_us);
+    }
+
+    /// Takes back an attempt that could not be sent, if its request must keep to its first owner. Returns false otherwise.
+    pub fn hold_unsent(&mut self) -> bool {
+        let holds = self.is_bound() && self.progress != Progress::Copied && self.resends < RESENDS_MAX;
+        if holds {
+            *self = Self { rule: Rule::Bound, resends: self.resends + 1, ..Self::default() };
+        }
+        holds
     }
 
     pub fn may_have_run(&self) -> bool {
@@ -156,19 +163,7 @@ fn expected_place(cx: &RequestContext, running: &InFlightRequest, to: NodeId) ->
     cx.view.coordinators(running.partition).position(|owner| owner == to).filter(|_| cx.now.mono_us < until_us)
 }
 
-impl Coordinator {
-    /// Returns how long one attempt between this node and a responsive `peer` may take, of the time that is left.
-    pub(in crate::node::coordinator) fn attempt_us(&self, peer: NodeId, left_us: u64) -> u64 {
-        (left_us / 3).max(3 * self.peers.patience_us(peer))
-    }
-
-    /// Returns the time at which a request that is sent now counts as lost, although its owner answers probes.
-    fn lost_us(&self, cx: &RequestContext, running: &InFlightRequest, to: NodeId) -> u64 {
-        let sending_us = running.request.op.payload_bytes() as u64 * TRANSFERS / SLOWEST_BYTES_PER_US;
-        let left_us = running.remaining_us(cx);
-        cx.now.mono_us + self.attempt_us(to, left_us).max(sending_us.min(left_us / 4 * 3))
-    }
-
+impl Forwarder {
     /// Sends a request to the owner `to`, or holds it until that owner can be reached. Returns its ticket.
     pub(in crate::node::coordinator) fn begin_attempt(
         &mut self,
@@ -176,15 +171,15 @@ impl Coordinator {
         running: &mut InFlightRequest,
         to: NodeId,
     ) -> Result<Ticket, StoreError> {
-        let (now_us, sequence, rule) = (cx.now.mono_us, self.ticket(), rule_of(cx, running, to));
-        let until_us = self.lost_us(cx, running, to);
+        let (now_us, sequence, rule) = (cx.now.mono_us, cx.ticket(), rule_of(cx, running, to));
+        let until_us = lost_us(cx, running, to);
         let Attempt { resends, lapses, .. } = running.attempt;
         running.attempt = Attempt { rule, until_us, resends, lapses, ..Attempt::default() };
         if rule == Rule::Hedged {
-            running.wake_us = now_us + self.forward_hedge_us(cx, running, to);
+            running.wake_us = now_us + forward_hedge_us(cx, running, to);
             running.attempt.progress = Progress::Sent;
             cx.stats.add("forwards_total", 1);
-            return self.send_forward(cx, running, to, sequence).map(|()| sequence);
+            return send_forward(cx, running, to, sequence).map(|()| sequence);
         }
         if running.attempt.uses_relays() {
             self.measure_detours(cx, to, running.partition);
@@ -198,7 +193,7 @@ impl Coordinator {
                 return Ok(sequence);
             }
         };
-        let (way, patience_us) = (Way { peer: to, hop, partition: running.partition }, self.peers.patience_us(to));
+        let (way, patience_us) = (Way { peer: to, hop, partition: running.partition }, cx.peers.patience_us(to));
         let sending_us = (running.request.op.payload_bytes() as u64 >> 20) * MEBIBYTE_US;
         let least_us = (patience_us << lapses) + sending_us.min(running.remaining_us(cx) / 3);
         let lease_us = self.lease_end_us(cx, running, to, now_us + least_us);
@@ -220,7 +215,7 @@ impl Coordinator {
         if way.is_relayed() {
             send_relayed(cx, running, (way, ticket), ends_us, None);
         } else {
-            self.send_forward(cx, running, to, ticket)?;
+            send_forward(cx, running, to, ticket)?;
         }
         Ok(ticket)
     }
@@ -233,11 +228,11 @@ impl Coordinator {
             running.operation().rerun() == Rerun::Irreversible && !running.prefers_first_owner(cx);
         if running.unit.action.is_some()
             || !(running.operation().is_pop() || is_irreversible_addition)
-            || running.takes_zone_vouchers(cx, to) && !self.peers.is_late(to)
+            || running.takes_zone_vouchers(cx, to) && !cx.peers.is_late(to)
         {
             return false;
         }
-        let round_trip_us = self.peers.round_trip_us(to);
+        let round_trip_us = cx.peers.round_trip_us(to);
         (round_trip_us < HEARD_US || cx.view.is_owner(running.partition, cx.options.me))
             && self.contacts.replied_us.get(&to).is_none_or(|at_us| at_us + HEARD_US + round_trip_us < cx.now.mono_us)
     }
@@ -246,23 +241,19 @@ impl Coordinator {
     fn lease_end_us(&self, cx: &RequestContext, running: &InFlightRequest, to: NodeId, least_us: u64) -> u64 {
         let now_us = cx.now.mono_us;
         let leaves_us = if running.attempt.is_bound() {
-            let since_us = self.unreached_since_us(to).unwrap_or(now_us);
-            (since_us + self.takeover_us(to)).min(last_chance_us(running).max(since_us + self.peers.patience_us(to)))
+            let since_us = self.unreached_since_us(cx, to).unwrap_or(now_us);
+            (since_us + takeover_us(cx, to)).min(last_chance_us(running).max(since_us + cx.peers.patience_us(to)))
         } else {
             // The patience leaves time for a probe's answer. The renewal and the lag of the clock reading take one more round trip.
-            let span_us = self.peers.patience_us(to) + self.peers.round_trip_us(to);
-            let since_us =
-                if running.attempt.uses_relays() { self.unreached_since_us(to) } else { self.peers.owed_since_us(to) };
+            let span_us = cx.peers.patience_us(to) + cx.peers.round_trip_us(to);
+            let since_us = if running.attempt.uses_relays() {
+                self.unreached_since_us(cx, to)
+            } else {
+                cx.peers.owed_since_us(to)
+            };
             (since_us.unwrap_or(now_us) + span_us).min(running.attempt.until_us)
         };
         leaves_us.max(least_us).min(running.deadline_us).min(running.lease.ends_us).min(now_us + LEASE_MAX_US)
-    }
-
-    /// Returns the time in which the best other owner would answer a forwarded read, which takes two round trips.
-    fn forward_hedge_us(&self, cx: &RequestContext, running: &InFlightRequest, to: NodeId) -> u64 {
-        let others = cx.view.owners(running.partition).filter(|node| ![to, cx.options.me].contains(node));
-        let best_us = others.filter(|node| self.hears(cx, *node)).map(|node| self.peers.high_us(node)).min();
-        best_us.map_or(u64::MAX, |best_us| CHECK_US + 2 * best_us).min(self.peers.patience_us(to))
     }
 
     /// Acts on the state of the owner that a forwarded request awaits. Only a timed attempt must wait for its timer.
@@ -272,27 +263,27 @@ impl Coordinator {
         ticket: Ticket,
         mut running: Box<InFlightRequest>,
         to: NodeId,
-    ) -> Result<(), StoreError> {
+    ) -> Step {
         let (now_us, attempt, partition) = (cx.now.mono_us, running.attempt, running.partition);
         if running.is_inquiring() {
             return self.check_inquiry(cx, running);
         } else if attempt.is_reply_lost {
             return self.retry_at_same_owner(cx, running, to);
         }
-        self.peers.expect(to, partition, now_us);
+        cx.peers.expect(to, partition, now_us);
         running.wake_us = now_us + CHECK_US;
-        if attempt.uses_relays() && self.peers.is_late(to) {
-            self.contacts.search(to, partition, self.peers.owed_since_us(to).unwrap_or(now_us), now_us);
+        if attempt.uses_relays() && cx.peers.is_late(to) {
+            self.contacts.search(to, partition, cx.peers.owed_since_us(to).unwrap_or(now_us), now_us);
         }
         let reach = match attempt.rule {
             Rule::Timed => Reach::Lost,
-            Rule::Hedged | Rule::Free if !self.hears(cx, to) || now_us >= attempt.until_us => Reach::Lost,
+            Rule::Hedged | Rule::Free if !cx.hears(to) || now_us >= attempt.until_us => Reach::Lost,
             Rule::Hedged | Rule::Free => Reach::Through(to),
             Rule::Ordered => {
                 self.known_hop(cx, to).filter(|_| now_us < attempt.until_us).map_or(Reach::Lost, Reach::Through)
             }
             Rule::Bound => match self.reach(cx, to) {
-                Reach::Unknown if now_us >= last_chance_us(&running) && !self.hears(cx, to) => Reach::Lost,
+                Reach::Unknown if now_us >= last_chance_us(&running) && !cx.hears(to) => Reach::Lost,
                 reach => reach,
             },
         };
@@ -329,8 +320,7 @@ impl Coordinator {
             }
         }
         running.wake_us = running.wake_us.min(running.deadline_us);
-        self.park(ticket, running);
-        Ok(())
+        Ok(Next::Wait(ticket, running))
     }
 
     /// Extends a lease of which half has passed, or sends a copy of the request with a new lease.
@@ -343,11 +333,11 @@ impl Coordinator {
     ) {
         let (now_us, attempt) = (cx.now.mono_us, running.attempt);
         let lease_us = self.lease_end_us(cx, running, way.peer, 0).max(attempt.lease_us);
-        let span_us = if attempt.is_bound() { self.takeover_us(way.peer) } else { self.peers.patience_us(way.peer) };
+        let span_us = if attempt.is_bound() { takeover_us(cx, way.peer) } else { cx.peers.patience_us(way.peer) };
         let Some(until_us) = self.clocks.translate(way.peer, lease_us) else { return way.ask_clock(cx) };
         if sends_copy {
             send_relayed(cx, running, (way, ticket), until_us, Some(attempt.original_us));
-            let until_us = self.lost_us(cx, running, way.peer);
+            let until_us = lost_us(cx, running, way.peer);
             running.attempt = Attempt { progress: Progress::Copied, hop: Some(way.hop), lease_us, until_us, ..attempt };
         } else if lease_us > attempt.lease_us && attempt.lease_us <= now_us + span_us / 2 + CHECK_US {
             way.send(cx.out, ForwardingBody::Renew { ticket, until_us });
@@ -364,35 +354,35 @@ impl Coordinator {
         to: NodeId,
     ) -> Result<(), StoreError> {
         let Stage::Forwarded { tried, .. } = &running.stage else { return Ok(()) };
-        if running.attempt.progress == Progress::Copied || !self.peers.is_late(to) || reads_one_replica(running) {
+        if running.attempt.progress == Progress::Copied || !cx.peers.is_late(to) || reads_one_replica(running) {
             return Ok(());
         }
         let mut tried = tried.clone();
         tried.insert(to);
         let next = self.route(cx, running, &tried)?;
-        if let Some(next) = next.filter(|next| cx.view.is_owner(running.partition, *next) && self.hears(cx, *next)) {
+        if let Some(next) = next.filter(|next| cx.view.is_owner(running.partition, *next) && cx.hears(*next)) {
             cx.stats.add("forward_hedges_total", 1);
             (running.stage, running.attempt.progress) = (Stage::Forwarded { to: next, tried }, Progress::Copied);
-            self.send_forward(cx, running, next, ticket)?;
+            send_forward(cx, running, next, ticket)?;
         }
         Ok(())
     }
 
     /// Routes a request again, without skipping the owner of its last attempt.
-    fn forward_again(&mut self, cx: &mut RequestContext, mut running: Box<InFlightRequest>) -> Result<(), StoreError> {
+    fn forward_again(&mut self, cx: &mut RequestContext, mut running: Box<InFlightRequest>) -> Step {
         let tried = match std::mem::replace(&mut running.stage, Stage::Starting) {
             Stage::Forwarded { tried, .. } => tried,
             _ => NodeSet::default(),
         };
         if running.cancelled {
-            return self.finish(cx, running, Err(RequestError::given_up()));
+            return Ok(Next::Finish(running, Err(RequestError::given_up())));
         } else if running.has_expired(cx) {
-            return self.reject_expired(cx, running);
+            return Ok(running.reject_expired(cx));
         }
         running.request.fresh &= running.is_waited_for(cx);
         match self.route(cx, &running, &tried)? {
             Some(to) => self.forward(cx, running, to, tried),
-            None => self.begin(cx, running),
+            None => Ok(Next::Begin(running)),
         }
     }
 
@@ -403,10 +393,10 @@ impl Coordinator {
         (from, ticket): (NodeId, Ticket),
         mut running: Box<InFlightRequest>,
         response: &Response,
-    ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
+    ) -> Result<Gate, StoreError> {
         self.contacts.replied_us.insert(from, cx.now.mono_us);
         if running.is_inquiring() {
-            return self.take_inquiry_reply(cx, ticket, running, &response.result);
+            return take_inquiry_reply(ticket, running, &response.result);
         }
         let seeks_first_owner = running.attempt.is_bound() && running.lock_id().is_none();
         let attempt = &mut running.attempt;
@@ -414,13 +404,13 @@ impl Coordinator {
             Err(error) if *error == RequestError::lease_ended() && attempt.resends < RESENDS_MAX => {
                 attempt.resends += 1;
                 attempt.lapses += u8::from(attempt.may_have_run());
-                self.forward_again(cx, running)?;
+                self.forward_again(cx, running).map(Break)
             }
             // The request is held, and routed again when this node may have learned the new order too.
             Err(error) if *error == passed_on() => {
                 *attempt = Attempt { rule: Rule::Bound, ..Attempt::default() };
                 running.wake_us = running.deadline_us.min(cx.now.mono_us + POLL_MS * 1_000);
-                self.park(ticket, running);
+                Ok(Break(Next::Wait(ticket, running)))
             }
             // The owner's lane may have refused one copy while the other runs, so the request leaves as if it were unanswered.
             Err(
@@ -435,24 +425,18 @@ impl Coordinator {
                 if !(seeks_first_owner && is_from_busy_owner(error)) {
                     (attempt.rule, attempt.until_us) = (Rule::Free, cx.now.mono_us);
                 }
-                self.park(ticket, running);
+                Ok(Break(Next::Wait(ticket, running)))
             }
             _ => {
                 (attempt.resends, attempt.lapses) = (0, 0);
-                return Ok(Some(running));
+                Ok(Continue(running))
             }
         }
-        Ok(None)
     }
 
     /// Handles an owner's report that it no longer has the reply. If the direct link works, that reply may still arrive.
-    pub(super) fn handle_reply_lost(
-        &mut self,
-        cx: &mut RequestContext,
-        way: Way,
-        ticket: Ticket,
-    ) -> Result<(), StoreError> {
-        let Some(mut running) = self.unpark_forwarded(way.peer, ticket) else { return Ok(()) };
+    pub(super) fn handle_reply_lost(&mut self, cx: &mut RequestContext, way: Way, ticket: Ticket) -> Step {
+        let Some(mut running) = unpark_forwarded(cx, way.peer, ticket) else { return Ok(Next::Done) };
         if running.is_inquiring() {
             return self.retry_after_inquiry(cx, running, way.peer);
         } else if way.is_relayed() {
@@ -460,8 +444,23 @@ impl Coordinator {
         }
         running.attempt.is_reply_lost = true;
         running.wake_us = running.deadline_us.min(cx.now.mono_us + OVERTAKEN_US);
-        self.park(ticket, running);
-        Ok(())
+        Ok(Next::Wait(ticket, running))
+    }
+
+    /// Continues a forwarded request whose link to its owner has broken.
+    pub(in crate::node::coordinator) fn lose_link(
+        &mut self,
+        cx: &mut RequestContext,
+        ticket: Ticket,
+        mut running: Box<InFlightRequest>,
+    ) -> Step {
+        // The write may have arrived before the link broke, and the owner may apply it until its lease
+        // ends. An earlier retry would let the client write a newer value in that time.
+        if !running.needs.is_read() || running.attempt.is_bound() {
+            running.attempt.until_us = running.attempt.until_us.min(cx.now.mono_us);
+            return Ok(Next::Wait(ticket, running));
+        }
+        self.forward_on(cx, running, true)
     }
 
     /// Continues a request whose owner no longer has the reply. A retry there finds it by the operation ID.
@@ -470,24 +469,32 @@ impl Coordinator {
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         owner: NodeId,
-    ) -> Result<(), StoreError> {
+    ) -> Step {
         if running.lock_id().is_some() && !running.needs.is_read() {
             return self.forward_on(cx, running, true);
         }
         self.note_unanswered(cx, &mut running, owner);
         self.forward_again(cx, running)
     }
+}
 
-    /// Holds a request for its first owner that could not be sent, because a missing link must not cause a takeover. Returns
-    /// false for any other request.
-    pub(crate) fn hold_unsent(&mut self, ticket: Ticket) -> bool {
-        let Some(attempt) = self.running.get_mut(&ticket).map(|running| &mut running.attempt) else { return false };
-        let holds = attempt.is_bound() && attempt.progress != Progress::Copied && attempt.resends < RESENDS_MAX;
-        if holds {
-            *attempt = Attempt { rule: Rule::Bound, resends: attempt.resends + 1, ..Attempt::default() };
-        }
-        holds
-    }
+/// Returns how long one attempt between this node and a responsive `peer` may take, of the time that is left.
+pub(in crate::node::coordinator) fn attempt_us(cx: &RequestContext, peer: NodeId, left_us: u64) -> u64 {
+    (left_us / 3).max(3 * cx.peers.patience_us(peer))
+}
+
+/// Returns the time at which a request that is sent now counts as lost, although its owner answers probes.
+fn lost_us(cx: &RequestContext, running: &InFlightRequest, to: NodeId) -> u64 {
+    let sending_us = running.request.op.payload_bytes() as u64 * TRANSFERS / SLOWEST_BYTES_PER_US;
+    let left_us = running.remaining_us(cx);
+    cx.now.mono_us + attempt_us(cx, to, left_us).max(sending_us.min(left_us / 4 * 3))
+}
+
+/// Returns the time in which the best other owner would answer a forwarded read, which takes two round trips.
+fn forward_hedge_us(cx: &RequestContext, running: &InFlightRequest, to: NodeId) -> u64 {
+    let others = cx.view.owners(running.partition).filter(|node| ![to, cx.options.me].contains(node));
+    let best_us = others.filter(|node| cx.hears(*node)).map(|node| cx.peers.high_us(node)).min();
+    best_us.map_or(u64::MAX, |best_us| CHECK_US + 2 * best_us).min(cx.peers.patience_us(to))
 }
 
 pub(super) fn send_relayed(

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use super::{Way, has_leases};
+use super::{Forwarder, Way, has_leases};
 use crate::data::clock::Now;
 use crate::data::id::{NodeId, Partition};
-use crate::node::coordinator::{Coordinator, RequestContext};
+use crate::node::coordinator::context::RequestContext;
 use crate::node::io::Traffic;
 use crate::wire::forwarding::ForwardingBody;
 use crate::wire::transit::DRIFT_DIVISOR;
@@ -66,7 +66,7 @@ impl PeerClocks {
     }
 }
 
-impl Coordinator {
+impl Forwarder {
     /// Drops the reading of a peer that has a new link, and may thus be a new process with a new clock.
     pub(crate) fn forget_clock(&mut self, node: NodeId) {
         self.clocks.0.remove(&node);

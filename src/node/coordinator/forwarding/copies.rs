@@ -2,16 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::Way;
+use super::{Forwarder, Way};
 use crate::data::id::{NodeId, OpId};
 use crate::data::op::{RequestError, Response};
+use crate::node::coordinator::Origin;
 use crate::node::coordinator::confirm::voucher::is_small;
+use crate::node::coordinator::context::RequestContext;
+use crate::node::coordinator::next::Next;
+use crate::node::coordinator::reply::push_answer;
 use crate::node::coordinator::request::InFlightRequest;
-use crate::node::coordinator::{Attachment, Coordinator, Origin, RequestContext, push_answer};
+use crate::node::coordinator::write::light_write::promote_light_writes;
 use crate::node::effects::Effects;
 use crate::node::io::ShardOptions;
 use crate::node::lane::DISK_LOW;
-use crate::storage::StoreError;
 use crate::wire::forwarding::{ForwardingBody, Relayed};
 use crate::wire::levels::LevelBody;
 use crate::wire::message::{Body, Ticket};
@@ -66,97 +69,110 @@ pub(in crate::node::coordinator) struct ForwardDedup {
     relays: BTreeMap<(NodeId, Ticket), (Way, u64)>,
 }
 
-impl ForwardDedup {
-    /// Records a forwarded request. Returns false if it is a duplicate.
-    pub fn first(&mut self, id: ForwardId, now_us: u64) -> bool {
-        !self.copied.known.contains(&id) && self.started.insert(id, now_us)
-    }
+/// The fate of a relayed request or a copy.
+#[allow(clippy::large_enum_variant)]
+pub(in crate::node::coordinator) enum Arrival {
+    New(Origin),
+    /// The request must not start. If its original is stuck, that one continues.
+    Known(Next),
+}
 
-    /// Returns true if a request in flight has come from `node` through a relay.
-    pub fn uses_relay(&self, node: NodeId) -> bool {
-        self.relays.range((node, 0)..=(node, Ticket::MAX)).next().is_some()
-    }
-
-    /// Keeps a rejection or the reply to a step of a unit, for a copy that may follow.
-    pub fn keep_reply(&mut self, origin: Origin, response: &Response) {
-        let Origin::Peer { node, ticket } = origin else { return };
-        if response.result.iter().all(is_small) {
-            if self.replies.len() == REPLIES_MAX {
-                self.replies.pop_front();
-            }
-            self.replies.push_back((node, ticket, response.clone()));
-        }
+impl Way {
+    pub(in crate::node::coordinator) fn id_of(self, relayed: &Relayed) -> ForwardId {
+        (self.peer, relayed.ticket, relayed.request.op_id)
     }
 }
 
-impl Coordinator {
+impl Forwarder {
     /// Records the time of the shard's start, before which an earlier process may have run any request.
     pub(crate) fn note_start(&mut self, now_us: u64) {
-        self.forwards.started.complete_from_us = now_us;
+        self.copies.started.complete_from_us = now_us;
     }
 
-    /// Starts a relayed request, or a copy whose original has not arrived.
-    pub(super) fn take_relayed(
+    /// Returns true if a request in flight has come from `node` through a relay.
+    pub(in crate::node::coordinator) fn uses_relay(&self, node: NodeId) -> bool {
+        self.copies.relays.range((node, 0)..=(node, Ticket::MAX)).next().is_some()
+    }
+
+    /// Keeps a rejection or the reply to a step of a unit, for a copy that may follow.
+    pub(in crate::node::coordinator) fn keep_reply(&mut self, origin: Origin, response: &Response) {
+        let Origin::Peer { node, ticket } = origin else { return };
+        if response.result.iter().all(is_small) {
+            if self.copies.replies.len() == REPLIES_MAX {
+                self.copies.replies.pop_front();
+            }
+            self.copies.replies.push_back((node, ticket, response.clone()));
+        }
+    }
+
+    /// Records a forwarded request. Returns false if it is a duplicate.
+    pub(in crate::node::coordinator) fn is_first(&mut self, id: ForwardId, now_us: u64) -> bool {
+        !self.copies.copied.known.contains(&id) && self.copies.started.insert(id, now_us)
+    }
+
+    /// Takes the lease and the relay of a relayed request or a copy, and decides whether that request starts.
+    pub(in crate::node::coordinator) fn accept_relayed(
         &mut self,
         cx: &mut RequestContext,
         way: Way,
-        Relayed { ticket, request, bounds, until_us, original_us }: Relayed,
-        undecided: Option<u64>,
-    ) -> Result<(), StoreError> {
-        let (node, now_us) = (way.peer, cx.now.mono_us);
-        let (origin, id) = (Origin::Peer { node, ticket }, (node, ticket, request.op_id));
-        self.extend_lease(origin, until_us);
+        relayed: &Relayed,
+    ) -> Arrival {
+        let (&Relayed { ticket, ref request, until_us, original_us, .. }, now_us) = (relayed, cx.now.mono_us);
+        let (origin, id) = (Origin::Peer { node: way.peer, ticket }, way.id_of(relayed));
+        cx.requests.extend_lease(origin, until_us);
         if way.is_relayed() {
             let deadline_us = now_us + request.timeout_us.min(cx.options.settle_us);
-            self.forwards.relays.insert((node, ticket), (way, deadline_us));
+            self.copies.relays.insert((way.peer, ticket), (way, deadline_us));
         }
-        let started = &self.forwards.started;
+        let started = &self.copies.started;
         let may_have_run = original_us
             .is_some_and(|at_us| started.known.contains(&id) || !(started.complete_from_us..=now_us).contains(&at_us));
         if may_have_run {
-            self.answer_copy(cx, way, ticket)?;
-        } else if self.units.lacks_room && request.op.asks_for_room() {
+            return Arrival::Known(self.answer_copy(cx, way, ticket));
+        } else if cx.lacks_room && request.op.asks_for_room() {
             let result = Err(RequestError::Overloaded(format!("{}: {DISK_LOW}", cx.view.name_of(cx.options.me))));
             push_answer(cx.out, origin, way.partition, Response { result, receipt: Default::default() });
-        } else {
-            self.start(cx, origin, request, bounds.map_or(Attachment::None, Attachment::Bounds), undecided)?;
+            return Arrival::Known(Next::Done);
         }
-        if original_us.is_some() {
-            self.forwards.copied.insert(id, now_us);
-        }
-        Ok(())
+        Arrival::New(origin)
+    }
+
+    /// Records that a copy has been handled, so that its original does not run if it arrives later.
+    pub(in crate::node::coordinator) fn note_copy(&mut self, id: ForwardId, now_us: u64) {
+        self.copies.copied.insert(id, now_us);
     }
 
     /// Answers the copy of a request that has ended. A request in flight will send its own reply.
-    fn answer_copy(&mut self, cx: &mut RequestContext, way: Way, ticket: Ticket) -> Result<(), StoreError> {
+    fn answer_copy(&mut self, cx: &mut RequestContext, way: Way, ticket: Ticket) -> Next {
         let is_original = |running: &InFlightRequest| matches!(running.origin, Origin::Peer { node, ticket: its } if (node, its) == (way.peer, ticket));
-        self.promote_light_writes(cx, u64::MAX);
-        self.park_queued_writes(u64::MAX);
-        if let Some((&own, running)) = self.running.iter().find(|(_, running)| is_original(running)) {
+        promote_light_writes(cx, u64::MAX);
+        if let Some(&own) = cx.requests.select(is_original).first()
+            && let Some(running) = cx.requests.get(&own)
+        {
             // The sender keeps to an owner that answers, although the next one may reach more nodes.
             let awaited = running.stage.awaited();
             let is_stuck = cx.now.mono_us >= running.started_us + running.request.timeout_us / 4
                 && cx.now.mono_us >= running.asked_us + cx.options.stand_in_after_us
                 && running.lock_id().is_none()
                 && !awaited.is_empty()
-                && awaited.iter().all(|node| self.peers.is_unresponsive(*node));
-            if is_stuck && let Some(running) = self.unpark(own) {
-                return self.time_out(cx, own, running);
+                && awaited.iter().all(|node| cx.peers.is_unresponsive(*node));
+            if is_stuck && let Some(running) = cx.requests.unpark(own) {
+                return Next::TimeOut(own, running);
             }
-            return Ok(());
+            return Next::Done;
         }
-        let kept = self.forwards.replies.iter().rfind(|(node, its, _)| (*node, *its) == (way.peer, ticket));
+        let kept = self.copies.replies.iter().rfind(|(node, its, _)| (*node, *its) == (way.peer, ticket));
         let answer = match kept {
             Some((.., response)) => ForwardingBody::Reply { ticket, response: Box::new(response.clone()), proof: None },
             None => ForwardingBody::ReplyLost { ticket },
         };
         way.send(cx.out, answer);
-        Ok(())
+        Next::Done
     }
 
     /// Sends the batch's replies to relayed requests through their relays too.
-    pub(crate) fn relay_replies(&mut self, out: &mut Effects) {
-        if self.forwards.relays.is_empty() {
+    pub(crate) fn relay_replies(&mut self, out: &mut Effects, now_us: u64) {
+        if self.copies.relays.is_empty() {
             return;
         }
         let mut replies = Vec::new();
@@ -166,13 +182,13 @@ impl Coordinator {
                 (_, Some(LevelBody::ForwardReply { ticket, response, proof })) => (*ticket, response, Some(proof)),
                 _ => continue,
             };
-            if let Some((way, _)) = self.forwards.relays.remove(&(send.to, ticket)) {
+            if let Some((way, _)) = self.copies.relays.remove(&(send.to, ticket)) {
                 let reply = ForwardingBody::Reply { ticket, response: response.clone(), proof: proof.cloned() };
                 replies.push((way, reply));
             }
         }
         replies.into_iter().for_each(|(way, reply)| way.send(out, reply));
-        self.forwards.relays.retain(|_, (_, deadline_us)| *deadline_us > self.batch_us);
+        self.copies.relays.retain(|_, (_, deadline_us)| *deadline_us > now_us);
     }
 }
 

@@ -4,9 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use super::Way;
+use super::reach::ask_on_all_ways;
+use super::{Forwarder, Way};
 use crate::data::id::{NodeId, Partition};
-use crate::node::coordinator::{Coordinator, RequestContext};
+use crate::node::coordinator::context::RequestContext;
 use crate::ring::view::View;
 
 /// A relayed request carries no voucher, so it may cost a further round trip. A sender therefore uses a relay only if the direct
@@ -40,27 +41,28 @@ impl Detours {
     }
 }
 
-impl Coordinator {
+impl Forwarder {
     /// Probes `owner` through the relays, if the direct link has become slow and the next measurement is due.
     #[inline]
     pub(super) fn measure_detours(&mut self, cx: &mut RequestContext, owner: NodeId, partition: Partition) {
-        if self.peers.round_trip_us(owner) > MARGIN_US
-            && self.peers.has_slowed(owner)
-            && self.peers.is_slow(owner, cx.view.owners(partition))
+        if cx.peers.round_trip_us(owner) > MARGIN_US
+            && cx.peers.has_slowed(owner)
+            && cx.peers.is_slow(owner, cx.view.owners(partition))
         {
             let detour = self.contacts.detours.0.entry(owner).or_default();
             if cx.now.mono_us >= detour.measure_us {
                 detour.measure_us = cx.now.mono_us + MEASURE_US;
-                self.ask_on_all_ways(cx, owner, partition);
+                ask_on_all_ways(cx, owner, partition);
             }
         }
     }
 
     /// Records an owner's answer to the probe that was sent at `asked_us`. A relay stays in use for as long as it is fast.
-    pub(super) fn note_detour(&mut self, way: Way, asked_us: u64, now_us: u64) {
+    pub(super) fn note_detour(&mut self, cx: &RequestContext, way: Way, asked_us: u64) {
+        let now_us = cx.now.mono_us;
         let (took_us, detours) = (now_us.saturating_sub(asked_us), &mut self.contacts.detours);
         if way.is_relayed()
-            && self.peers.round_trip_us(way.peer) > (FACTOR * took_us).max(took_us + MARGIN_US)
+            && cx.peers.round_trip_us(way.peer) > (FACTOR * took_us).max(took_us + MARGIN_US)
             && detours.hop(way.peer, now_us).is_none_or(|hop| hop == way.hop)
             && let Some(detour) = detours.0.get_mut(&way.peer)
         {

@@ -4,15 +4,18 @@
 //! n1 has applied the write. The sender therefore awaits n1 again under the first ticket, and sends it a copy that cannot run.
 //! The outcome stays unknown if n1 is down, is silent until the deadline, or has forgotten its own rejection.
 
-use super::attempt::send_relayed;
+use std::ops::ControlFlow::{Break, Continue};
+
+use super::attempt::{attempt_us, send_relayed};
 use super::reach::Reach;
-use super::{CHECK_US, Way};
+use super::{CHECK_US, Forwarder, Way};
 use crate::data::id::NodeId;
 use crate::data::op::{Outcome, Reply, RequestError};
+use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::errors::is_rejection;
+use crate::node::coordinator::next::{Gate, Next, Step};
 use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
-use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
 
@@ -49,34 +52,9 @@ impl InFlightRequest {
     }
 }
 
-impl Coordinator {
-    /// Returns the request if `result` may end it. Otherwise opens an inquiry.
-    #[inline]
-    pub(in crate::node::coordinator) fn pass_inquiry(
-        &mut self,
-        cx: &RequestContext,
-        mut running: Box<InFlightRequest>,
-        result: &Result<Reply, RequestError>,
-    ) -> Option<Box<InFlightRequest>> {
-        match (running.inquiry.as_deref(), result) {
-            (Some(&Inquiry::Possible(attempt)), Err(error)) if is_rejection(error) => {
-                running.inquiry = Some(Box::new(Inquiry::Open { attempt, rejection: error.clone(), answer_us: None }));
-                running.stage = Stage::Forwarded { to: attempt.owner, tried: NodeSet::default() };
-                running.wake_us = cx.now.mono_us;
-                running.forgo_lower_level();
-                self.park(attempt.ticket, running);
-                None
-            }
-            _ => Some(running),
-        }
-    }
-
+impl Forwarder {
     /// Sends a copy once the owner can be reached, or ends an inquiry that can get no answer.
-    pub(super) fn check_inquiry(
-        &mut self,
-        cx: &mut RequestContext,
-        mut running: Box<InFlightRequest>,
-    ) -> Result<(), StoreError> {
+    pub(super) fn check_inquiry(&mut self, cx: &mut RequestContext, mut running: Box<InFlightRequest>) -> Step {
         let (now_us, partition, left_us) = (cx.now.mono_us, running.partition, running.remaining_us(cx));
         let Some(Inquiry::Open { attempt, rejection, answer_us }) = running.inquiry.as_deref_mut() else {
             unreachable!("the caller has checked that the inquiry is open")
@@ -84,13 +62,13 @@ impl Coordinator {
         let Abandoned { owner, ticket, original_us } = *attempt;
         if running.cancelled || !cx.view.is_up(owner) || self.contacts.is_dead(owner) {
             let rejection = rejection.clone();
-            return self.finish(cx, running, Err(rejection));
+            return Ok(Next::Finish(running, Err(rejection)));
         }
-        self.peers.expect(owner, partition, now_us);
+        cx.peers.expect(owner, partition, now_us);
         match (self.reach(cx, owner), *answer_us) {
             (Reach::Unknown | Reach::Lost, _) => *answer_us = None,
             (Reach::Through(hop), None) => {
-                *answer_us = Some(now_us + self.attempt_us(owner, left_us));
+                *answer_us = Some(now_us + attempt_us(cx, owner, left_us));
                 send_relayed(cx, &running, (Way { peer: owner, hop, partition }, ticket), 0, Some(original_us));
             }
             // The attempt may be stuck at its owner, whose own messages were lost too.
@@ -98,29 +76,7 @@ impl Coordinator {
             _ => {}
         }
         running.wake_us = running.deadline_us.min(now_us + CHECK_US);
-        self.park(ticket, running);
-        Ok(())
-    }
-
-    /// Handles the owner's reply during an inquiry. Returns the request if that reply goes to the client.
-    pub(super) fn take_inquiry_reply(
-        &mut self,
-        cx: &mut RequestContext,
-        ticket: Ticket,
-        mut running: Box<InFlightRequest>,
-        result: &Result<Reply, RequestError>,
-    ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
-        // The owner's lane may have refused only the copy.
-        if result.as_ref().is_err_and(|error| !rules_out_write(error)) {
-            self.park(ticket, running);
-            return Ok(None);
-        }
-        let rejection = running.held_rejection().filter(|_| result.as_ref().is_err_and(|error| !is_rejection(error)));
-        (running.inquiry, running.unanswered_forward) = (None, None);
-        match rejection {
-            Some(rejection) => self.finish(cx, running, Err(rejection)).map(|()| None),
-            None => Ok(Some(running)),
-        }
+        Ok(Next::Wait(ticket, running))
     }
 
     /// Continues an inquiry whose owner is reachable, but gives no reply to the attempt.
@@ -129,9 +85,46 @@ impl Coordinator {
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         owner: NodeId,
-    ) -> Result<(), StoreError> {
+    ) -> Step {
         running.inquiry = running.held_rejection().map(|rejection| Box::new(Inquiry::Retried { rejection }));
         self.forward(cx, running, owner, NodeSet::default())
+    }
+}
+
+/// Returns the request if `result` may end it. Otherwise opens an inquiry.
+#[inline]
+pub(in crate::node::coordinator) fn pass_inquiry(
+    cx: &RequestContext,
+    mut running: Box<InFlightRequest>,
+    result: &Result<Reply, RequestError>,
+) -> Gate {
+    match (running.inquiry.as_deref(), result) {
+        (Some(&Inquiry::Possible(attempt)), Err(error)) if is_rejection(error) => {
+            running.inquiry = Some(Box::new(Inquiry::Open { attempt, rejection: error.clone(), answer_us: None }));
+            running.stage = Stage::Forwarded { to: attempt.owner, tried: NodeSet::default() };
+            running.wake_us = cx.now.mono_us;
+            running.forgo_lower_level();
+            Break(Next::Wait(attempt.ticket, running))
+        }
+        _ => Continue(running),
+    }
+}
+
+/// Handles the owner's reply during an inquiry. Returns the request if that reply goes to the client.
+pub(super) fn take_inquiry_reply(
+    ticket: Ticket,
+    mut running: Box<InFlightRequest>,
+    result: &Result<Reply, RequestError>,
+) -> Result<Gate, StoreError> {
+    // The owner's lane may have refused only the copy.
+    if result.as_ref().is_err_and(|error| !rules_out_write(error)) {
+        return Ok(Break(Next::Wait(ticket, running)));
+    }
+    let rejection = running.held_rejection().filter(|_| result.as_ref().is_err_and(|error| !is_rejection(error)));
+    (running.inquiry, running.unanswered_forward) = (None, None);
+    match rejection {
+        Some(rejection) => Ok(Break(Next::Finish(running, Err(rejection)))),
+        None => Ok(Continue(running)),
     }
 }
 

@@ -14,8 +14,9 @@
 use std::collections::BTreeMap;
 
 use crate::data::id::NodeId;
+use crate::node::coordinator::Origin;
+use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::request::InFlightRequest;
-use crate::node::coordinator::{Coordinator, Origin, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::wire::message::Ticket;
 
@@ -104,6 +105,20 @@ impl Extensions {
         self.until_us.get(&key_of(origin)?).copied()
     }
 
+    /// Records that the sender of a request, which is in flight or follows, starts no other attempt before `until_us`.
+    pub fn extend(&mut self, origin: Origin, until_us: u64, now_us: u64) {
+        if now_us >= self.sweep_us {
+            // A flush may still hold a client's request, which must not start without its lease.
+            let kept_us = |node: Option<NodeId>| if node.is_some() { 0 } else { LEASE_MAX_US };
+            self.until_us.retain(|(node, _), until_us| *until_us + kept_us(*node) > now_us);
+            self.sweep_us = now_us + SWEEP_US;
+        }
+        if let Some(key) = key_of(origin).filter(|(node, _)| node.is_none() || until_us <= now_us + LEASE_MAX_US) {
+            let known_us = self.until_us.entry(key).or_default();
+            *known_us = until_us.min(now_us + LEASE_MAX_US).max(*known_us);
+        }
+    }
+
     /// Returns the lease of a request that starts now.
     #[inline]
     pub fn lease_of(&mut self, origin: Origin, now_us: u64) -> Lease {
@@ -127,23 +142,6 @@ impl Extensions {
         {
             running.lease.ends_us = running.lease.ends_us.max(until_us);
             running.abandoned_us = running.abandoned_us.max(until_us);
-        }
-    }
-}
-
-impl Coordinator {
-    /// Records that the sender of a request, which is in flight or follows, starts no other attempt before `until_us`.
-    pub(crate) fn extend_lease(&mut self, origin: Origin, until_us: u64) {
-        let (extensions, now_us) = (&mut self.extensions, self.batch_us);
-        if now_us >= extensions.sweep_us {
-            // A flush may still hold a client's request, which must not start without its lease.
-            let kept_us = |node: Option<NodeId>| if node.is_some() { 0 } else { LEASE_MAX_US };
-            extensions.until_us.retain(|(node, _), until_us| *until_us + kept_us(*node) > now_us);
-            extensions.sweep_us = now_us + SWEEP_US;
-        }
-        if let Some(key) = key_of(origin).filter(|(node, _)| node.is_none() || until_us <= now_us + LEASE_MAX_US) {
-            let known_us = extensions.until_us.entry(key).or_default();
-            *known_us = until_us.min(now_us + LEASE_MAX_US).max(*known_us);
         }
     }
 }

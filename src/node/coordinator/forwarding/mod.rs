@@ -11,25 +11,45 @@
 //! | `copies` | owner | runs a request once although it arrives on two paths, and answers on both |
 
 pub(super) mod attempt;
-mod client;
-pub(super) mod clocks;
+pub(super) mod client;
+mod clocks;
 pub(super) mod copies;
 mod detours;
+pub(super) mod expiry;
 pub(super) mod inquiry;
 pub(super) mod lease;
-pub(super) mod reach;
+mod reach;
+pub(super) mod send;
+pub(super) mod succession;
+pub(super) mod unanswered_increments;
+mod units;
 
-use super::{Coordinator, Origin, RequestContext};
+use std::collections::BTreeMap;
+
+use super::Origin;
+use super::context::RequestContext;
+use super::next::{Next, Step};
 use crate::data::id::{NodeId, Partition};
 use crate::node::effects::Effects;
 use crate::node::io::Traffic;
 use crate::ring::capability::Capability;
-use crate::storage::StoreError;
 use crate::wire::forwarding::{Forwarding, ForwardingBody, Leg};
 use crate::wire::levels::{LevelBody, LevelMessage};
 
 /// The interval at which a sender checks on an owner that owes an answer.
 const CHECK_US: u64 = 25_000;
+
+/// The state of one shard as the sender and as the receiver of forwarded requests.
+#[derive(Default)]
+pub(crate) struct Forwarder {
+    copies: copies::ForwardDedup,
+    clocks: clocks::PeerClocks,
+    contacts: reach::Contacts,
+    successions: succession::Successions,
+    unanswered: unanswered_increments::UnansweredIncrements,
+    /// The time of each owner's latest reply to a unit. Other messages do not show that the owner receives any.
+    unit_replied_us: BTreeMap<NodeId, u64>,
+}
 
 #[inline]
 pub(super) fn has_leases(cx: &RequestContext) -> bool {
@@ -38,7 +58,7 @@ pub(super) fn has_leases(cx: &RequestContext) -> bool {
 
 /// The way to a peer's shard. `hop` is the peer itself or a relay.
 #[derive(Clone, Copy)]
-struct Way {
+pub(super) struct Way {
     peer: NodeId,
     hop: NodeId,
     partition: Partition,
@@ -68,9 +88,9 @@ impl Way {
     }
 }
 
-impl Coordinator {
+impl Forwarder {
     /// Sends a predecessor's report, through a relay if the link to its successor is cut.
-    pub(super) fn send_keys_in_use(
+    fn send_keys_in_use(
         &self,
         cx: &mut RequestContext,
         (partition, peer): (Partition, NodeId),
@@ -84,28 +104,15 @@ impl Coordinator {
         }
     }
 
-    /// Handles a message that `hop` has sent or relayed. `undecided` is as in [`Coordinator::start`].
-    pub(crate) fn handle_forwarding(
-        &mut self,
-        cx: &mut RequestContext,
-        (hop, partition): (NodeId, Partition),
-        Forwarding { leg, body }: Forwarding,
-        undecided: Option<u64>,
-    ) -> Result<(), StoreError> {
-        let now_us = cx.now.mono_us;
-        let peer = match leg {
-            Leg::Direct => hop,
-            Leg::To(peer) | Leg::From(peer) => peer,
-        };
-        // The relay may soon take over, and the owner must coordinate without the sender. Both thus learn of the fault early.
-        if leg != Leg::Direct && matches!(body, ForwardingBody::AskClock { .. }) {
-            self.peers.expect(peer, partition, now_us);
-        }
-        if matches!(leg, Leg::To(_)) {
-            cx.out.send_level(peer, partition, LevelBody::Forwarding(Forwarding { leg: Leg::From(hop), body }));
-            return Ok(());
-        }
-        let way = Way { peer, hop, partition };
+    /// Returns the time of the earliest timer.
+    #[inline]
+    pub(super) fn due_us(&self) -> Option<u64> {
+        self.unanswered.due_us().into_iter().chain(self.contacts.due_us()).chain(self.successions.due_us()).min()
+    }
+
+    /// Handles any message but a request, which `life` starts.
+    pub(super) fn receive(&mut self, cx: &mut RequestContext, way: Way, body: ForwardingBody) -> Step {
+        let (Way { peer, partition, .. }, now_us) = (way, cx.now.mono_us);
         match body {
             ForwardingBody::AskClock { asked_us, is_urgent } => {
                 let traffic = if is_urgent { Traffic::Foreground } else { Traffic::Background };
@@ -114,22 +121,43 @@ impl Coordinator {
             }
             ForwardingBody::Clock { asked_us, mono_us, wall_ms } => {
                 self.clocks.record(peer, (asked_us, cx.now), mono_us, wall_ms);
-                self.note_reached(way, now_us);
-                self.note_detour(way, asked_us, now_us);
+                self.note_reached(cx, way);
+                self.note_detour(cx, way, asked_us);
             }
             ForwardingBody::Renew { ticket, until_us } => {
-                self.extend_lease(Origin::Peer { node: peer, ticket }, until_us);
+                cx.requests.extend_lease(Origin::Peer { node: peer, ticket }, until_us);
             }
-            ForwardingBody::Request(relayed) => self.take_relayed(cx, way, *relayed, undecided)?,
             ForwardingBody::Reply { ticket, response, proof } => {
-                self.take_forward_reply(cx, peer, ticket, *response, proof)?;
+                return self.take_forward_reply(cx, peer, ticket, *response, proof);
             }
-            ForwardingBody::ReplyLost { ticket } => self.handle_reply_lost(cx, way, ticket)?,
+            ForwardingBody::ReplyLost { ticket } => return self.handle_reply_lost(cx, way, ticket),
             ForwardingBody::KeysInUse(keys) if cx.view.is_owner(partition, peer) => {
-                self.take_keys_in_use(now_us, (partition, peer), keys);
+                self.take_keys_in_use(cx, (partition, peer), keys);
             }
-            ForwardingBody::KeysInUse(_) => {}
+            ForwardingBody::KeysInUse(_) | ForwardingBody::Request(_) => {}
         }
-        Ok(())
+        Ok(Next::Done)
     }
+}
+
+/// Returns a message that `hop` has sent or relayed, with the way back to its sender. Passes it on instead if this node is the relay.
+pub(super) fn unwrap_message(
+    cx: &mut RequestContext,
+    (hop, partition): (NodeId, Partition),
+    Forwarding { leg, body }: Forwarding,
+) -> Option<(Way, ForwardingBody)> {
+    let now_us = cx.now.mono_us;
+    let peer = match leg {
+        Leg::Direct => hop,
+        Leg::To(peer) | Leg::From(peer) => peer,
+    };
+    // The relay may soon take over, and the owner must coordinate without the sender. Both thus learn of the fault early.
+    if leg != Leg::Direct && matches!(body, ForwardingBody::AskClock { .. }) {
+        cx.peers.expect(peer, partition, now_us);
+    }
+    if matches!(leg, Leg::To(_)) {
+        cx.out.send_level(peer, partition, LevelBody::Forwarding(Forwarding { leg: Leg::From(hop), body }));
+        return None;
+    }
+    Some((Way { peer, hop, partition }, body))
 }

@@ -6,14 +6,13 @@
 use std::collections::BTreeMap;
 
 use super::detours::Detours;
-use super::{CHECK_US, Way, has_leases};
+use super::send::UNRESPONSIVE_US;
+use super::{CHECK_US, Forwarder, Way, has_leases};
 use crate::data::id::{NodeId, Partition};
-use crate::node::coordinator::forward::UNRESPONSIVE_US;
-use crate::node::coordinator::request::Stage;
-use crate::node::coordinator::{Coordinator, RequestContext};
+use crate::node::coordinator::context::RequestContext;
+use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::view::View;
-use crate::wire::message::Ticket;
 
 /// The takeover follows this long after the patience, which makes 500 ms on a local network.
 const GRACE_US: u64 = 400_000;
@@ -75,26 +74,21 @@ impl Contacts {
     }
 }
 
-impl Coordinator {
-    /// Returns the silence after which the next owner takes over from `node`.
-    pub(super) fn takeover_us(&self, node: NodeId) -> u64 {
-        self.peers.patience_us(node) + GRACE_US
-    }
-
+impl Forwarder {
     /// Returns the time since which `node` has owed an answer on every path.
-    pub(super) fn unreached_since_us(&self, node: NodeId) -> Option<u64> {
+    pub(super) fn unreached_since_us(&self, cx: &RequestContext, node: NodeId) -> Option<u64> {
         match self.contacts.searches.get(&node) {
             Some(search) => search.silence.map(|(since_us, _)| since_us),
-            None => self.peers.owed_since_us(node),
+            None => cx.peers.owed_since_us(node),
         }
     }
 
     pub(super) fn reach(&self, cx: &RequestContext, node: NodeId) -> Reach {
         match self.contacts.searches.get(&node) {
             _ if !cx.view.is_up(node) => Reach::Lost,
-            Some(search) if self.peers.is_unresponsive(node) => search.reach,
-            Some(search) if self.peers.is_late(node) && search.reach != Reach::Lost => search.reach,
-            _ if self.peers.is_unresponsive(node) => Reach::Unknown,
+            Some(search) if cx.peers.is_unresponsive(node) => search.reach,
+            Some(search) if cx.peers.is_late(node) && search.reach != Reach::Lost => search.reach,
+            _ if cx.peers.is_unresponsive(node) => Reach::Unknown,
             _ => Reach::Through(self.contacts.detours.hop(node, cx.now.mono_us).unwrap_or(node)),
         }
     }
@@ -103,7 +97,7 @@ impl Coordinator {
     pub(in crate::node::coordinator) fn is_replaced(&self, cx: &RequestContext, node: NodeId) -> bool {
         match has_leases(cx) {
             true => self.reach(cx, node) == Reach::Lost,
-            false => !cx.view.is_up(node) || self.peers.is_silent_for(node, cx.now.mono_us, UNRESPONSIVE_US),
+            false => !cx.view.is_up(node) || cx.peers.is_silent_for(node, cx.now.mono_us, UNRESPONSIVE_US),
         }
     }
 
@@ -111,7 +105,7 @@ impl Coordinator {
     pub(in crate::node::coordinator) fn known_hop(&self, cx: &RequestContext, node: NodeId) -> Option<NodeId> {
         match self.reach(cx, node) {
             Reach::Through(hop) => Some(hop),
-            Reach::Unknown | Reach::Lost => self.hears(cx, node).then_some(node),
+            Reach::Unknown | Reach::Lost => cx.hears(node).then_some(node),
         }
     }
 
@@ -120,7 +114,7 @@ impl Coordinator {
         let mut partitions = cx.replica.share.partitions(cx.view.layout.partitions);
         if has_leases(cx)
             && cx.view.is_up(node)
-            && let Some(since_us) = self.peers.silent_since_us(node)
+            && let Some(since_us) = cx.peers.silent_since_us(node)
             && let Some(address) = partitions.find(|partition| cx.view.is_owner(*partition, node))
         {
             self.contacts.search(node, address, since_us, cx.now.mono_us);
@@ -138,14 +132,14 @@ impl Coordinator {
     }
 
     /// Records that a peer has answered a question on this way.
-    pub(super) fn note_reached(&mut self, way: Way, now_us: u64) {
+    pub(super) fn note_reached(&mut self, cx: &mut RequestContext, way: Way) {
         let Some(search) = self.contacts.searches.get_mut(&way.peer) else { return };
         // The first answer to a question has taken the fastest relay.
         if search.silence.take().is_some() || !way.is_relayed() {
             let before = std::mem::replace(&mut search.reach, Reach::Through(way.hop));
             search.is_closed = false;
             if !matches!(before, Reach::Through(_)) {
-                self.wake_forwards(way.peer, now_us);
+                wake_forwards(cx, way.peer);
             }
         }
     }
@@ -156,52 +150,57 @@ impl Coordinator {
         let due = self.contacts.searches.iter().filter(|(_, search)| search.due_us <= now_us);
         for node in due.map(|(node, _)| *node).collect::<Vec<_>>() {
             let search = self.contacts.searches.remove(&node);
-            let Some(mut search) = search.filter(|_| cx.view.is_up(node) && self.peers.is_late(node)) else { continue };
+            let Some(mut search) = search.filter(|_| cx.view.is_up(node) && cx.peers.is_late(node)) else { continue };
             let stalled_us = Some(now_us - search.due_us).filter(|late_us| *late_us >= RECHECK_US).unwrap_or(0);
             let postpone = |(since_us, asked_us): (u64, u64)| (since_us + stalled_us, asked_us + stalled_us);
             let (since_us, asked_us) = *search.silence.insert(search.silence.map_or((now_us, now_us), postpone));
-            let unanswered_us = asked_us + self.peers.patience_us(node);
+            let unanswered_us = asked_us + cx.peers.patience_us(node);
             let lost_us = match search.is_closed {
-                true => asked_us + CHECK_US + 2 * self.peers.round_trip_us(node),
-                false => unanswered_us.max(since_us + self.takeover_us(node)),
+                true => asked_us + CHECK_US + 2 * cx.peers.round_trip_us(node),
+                false => unanswered_us.max(since_us + takeover_us(cx, node)),
             };
             if search.reach != Reach::Lost && now_us >= lost_us {
                 search.reach = Reach::Lost;
                 cx.stats.add("takeovers_total", 1);
-                self.wake_forwards(node, now_us);
+                wake_forwards(cx, node);
             } else if search.reach != Reach::Lost && now_us >= unanswered_us {
                 search.reach = Reach::Unknown;
             }
             let is_open = search.reach == Reach::Unknown;
             search.due_us = if is_open { lost_us.min(now_us + CHECK_US) } else { now_us + RECHECK_US };
-            self.ask_on_all_ways(cx, node, search.address);
+            ask_on_all_ways(cx, node, search.address);
             self.contacts.searches.insert(node, search);
         }
     }
+}
 
-    pub(super) fn ask_on_all_ways(&self, cx: &mut RequestContext, peer: NodeId, partition: Partition) {
-        Way::direct(peer, partition).ask_clock(cx);
-        if cx.options.planted == InjectedBug::SendersTakeOverAlone {
-            return;
-        }
-        let (view, me) = (cx.view, cx.options.me);
-        let members = view.owners(partition).chain(view.stand_ins(partition));
-        let mut relays: Vec<NodeId> = members.filter(|node| ![me, peer].contains(node) && view.is_up(*node)).collect();
-        relays.sort_by_key(|node| self.peers.is_unresponsive(*node));
-        for hop in relays.into_iter().take(RELAYS_MAX) {
-            Way { peer, hop, partition }.ask_clock(cx);
-        }
+/// Returns the silence after which the next owner takes over from `node`.
+pub(super) fn takeover_us(cx: &RequestContext, node: NodeId) -> u64 {
+    cx.peers.patience_us(node) + GRACE_US
+}
+
+pub(super) fn ask_on_all_ways(cx: &mut RequestContext, peer: NodeId, partition: Partition) {
+    Way::direct(peer, partition).ask_clock(cx);
+    if cx.options.planted == InjectedBug::SendersTakeOverAlone {
+        return;
     }
+    let (view, me) = (cx.view, cx.options.me);
+    let members = view.owners(partition).chain(view.stand_ins(partition));
+    let mut relays: Vec<NodeId> = members.filter(|node| ![me, peer].contains(node) && view.is_up(*node)).collect();
+    relays.sort_by_key(|node| cx.peers.is_unresponsive(*node));
+    for hop in relays.into_iter().take(RELAYS_MAX) {
+        Way { peer, hop, partition }.ask_clock(cx);
+    }
+}
 
-    fn wake_forwards(&mut self, node: NodeId, now_us: u64) {
-        let waiting = self.running.iter().filter(|(_, running)| {
-            matches!(running.stage, Stage::Forwarded { to, .. } if to == node) && running.attempt.uses_relays()
-        });
-        for ticket in waiting.map(|(ticket, _)| *ticket).collect::<Vec<Ticket>>() {
-            if let Some(mut running) = self.unpark(ticket) {
-                running.wake_us = now_us;
-                self.park(ticket, running);
-            }
+fn wake_forwards(cx: &mut RequestContext, node: NodeId) {
+    let awaits = |running: &InFlightRequest| {
+        matches!(running.stage, Stage::Forwarded { to, .. } if to == node) && running.attempt.uses_relays()
+    };
+    for ticket in cx.requests.select(awaits) {
+        if let Some(mut running) = cx.requests.unpark(ticket) {
+            running.wake_us = cx.now.mono_us;
+            cx.requests.park(ticket, running, cx.peers);
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::data::object::Object;
 use crate::data::path::{Component, Path, key_prefix, lookup_key};
 use crate::data::provenance::OperationTag;
 use crate::data::row::Row;
-use crate::node::coordinator::RequestContext;
+use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::request::InFlightRequest;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::Replica;

@@ -12,7 +12,7 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::Reply;
 use crate::data::path::Component;
-use crate::node::coordinator::RequestContext;
+use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::request::{InFlightRequest, ProbeState};
 use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::retry::duplicate::EarlierAttempt;
@@ -50,6 +50,13 @@ pub(in crate::node::coordinator) struct Merged {
     pub has_demand: bool,
     pub owner: bool,
     pub as_of: AsOf,
+}
+
+impl Merged {
+    /// Returns true if only fallback nodes have answered, and the request's result would claim that data is absent.
+    pub(super) fn needs_owner(&self, running: &InFlightRequest) -> bool {
+        self.held.is_empty() && running.operation().relies_on_absence(&self.object, self.as_of.wall_ms)
+    }
 }
 
 #[inline]

@@ -9,7 +9,7 @@ use crate::data::id::NodeId;
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::path::Component;
-use crate::node::coordinator::RequestContext;
+use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::request::InFlightRequest;
 use crate::node::replica::garbage::Omit;
 use crate::node::types::emptying::{named_entries, removes_all};

@@ -4,9 +4,10 @@
 //! `a`, and `SREM k a` at `WRITE all` reads those two. It must read n3 too, because only n3 still knows the dot to remove.
 
 use crate::data::consistency::{Consistency, Level};
+use crate::node::coordinator::context::RequestContext;
+use crate::node::coordinator::owners;
 use crate::node::coordinator::quorum::Quorum;
 use crate::node::coordinator::request::InFlightRequest;
-use crate::node::coordinator::{RequestContext, owners};
 use crate::node::injected_bugs::InjectedBug;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -50,7 +51,7 @@ impl InFlightRequest {
     /// Widens a pre-read that asks other replicas anyway. One that asks none is widened only if the write has no effect, so
     /// that no write takes a further round trip.
     #[inline]
-    pub(super) fn widen_if_free(&mut self, cx: &RequestContext) {
+    pub(in crate::node::coordinator) fn widen_if_free(&mut self, cx: &RequestContext) {
         let read = || Quorum::read(&self.request.consistency, owners(cx.view, self.partition), self.zone(cx));
         if self.may_read_too_few(cx) && read().needed() > 1 {
             self.breadth = Breadth::WriteLevel;

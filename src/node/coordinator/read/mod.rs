@@ -8,8 +8,9 @@
 //! `emptying` finds out whether a removal leaves its key empty, and `abridged` reads a key without its garbage.
 
 mod abridged;
+mod circle;
 mod count;
-mod decision;
+pub(super) mod decision;
 mod emptying;
 pub(super) mod finish;
 pub(super) mod gather;
@@ -18,3 +19,5 @@ pub mod merge;
 pub(super) mod phase;
 mod plan;
 pub(super) mod ranges;
+
+pub(super) mod silence;

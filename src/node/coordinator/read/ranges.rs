@@ -1,14 +1,17 @@
 //! Runs the successive read phases with which a `Walk` reads a part of an ordered collection.
 
-use super::finish::with_expiry;
+use std::ops::ControlFlow::{self, Break, Continue};
+
+use super::finish::{fail_without_owner, with_expiry};
 use super::phase::ReadPhase;
 use crate::data::id::Incarnation;
 use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::operation::Operation;
+use crate::node::coordinator::context::RequestContext;
+use crate::node::coordinator::next::{Next, Step};
 use crate::node::coordinator::request::{InFlightRequest, Paging, Stage};
 use crate::node::coordinator::restart::Restart;
-use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::types::walk::{Progress, WalkLimits};
 use crate::storage::StoreError;
@@ -26,17 +29,6 @@ const UNINTERRUPTED_PHASES: u32 = 2;
 
 /// A request, the rows read for it, and how many entries at the start of its range were skipped.
 type Walked = (Box<InFlightRequest>, Object, u64);
-
-/// Runs the phases of a walk that need no other node in a loop. Each phase starts the next, so a long walk would
-/// otherwise overflow the stack.
-#[derive(Default)]
-pub(in crate::node::coordinator) struct PhaseLoop {
-    started: u64,
-    /// The number of the innermost running loop.
-    current: Option<u64>,
-    /// The request of that loop, once it is ready for its next phase.
-    next: Option<Box<InFlightRequest>>,
-}
 
 /// The replicas that the read phases of an owner use.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -78,106 +70,76 @@ pub(in crate::node::coordinator) fn scope(
     })
 }
 
-impl Coordinator {
-    /// Compares the owners' replies for one stretch of a sorted set, then answers or starts the next read phase.
-    pub(super) fn compare_windows(
-        &mut self,
-        cx: &mut RequestContext,
-        mut running: Box<InFlightRequest>,
-        reads: ReadPhase,
-    ) -> Result<(), StoreError> {
-        let ReadPhase { local, replies, hinted, acks, .. } = reads;
-        running.receipt.acks = acks.values().cloned().collect();
-        let owner = local.is_some();
-        // Hints cannot show that a member is absent from the window.
-        if !owner && replies.is_empty() {
-            return self.fail_without_owner(cx, running);
-        }
-        // An owner whose digest matched has the local rows.
-        let held = local.map(|local| local.held).into_iter().chain(replies.into_iter().map(|(_, held)| held));
-        let trusted = if cx.options.planted == InjectedBug::ScoreListsTrusted { 1 } else { usize::MAX };
-        let replies = held.take(trusted).map(|held| Object { rows: held.rows }).collect();
-        match running.paging.walk.as_mut().and_then(|walk| walk.compare(replies, &hinted)) {
-            Some(rows) => self.answer(cx, running, rows, owner),
-            None => self.read_on(cx, running),
-        }
+/// Compares the owners' replies for one stretch of a sorted set, then answers or starts the next read phase.
+pub(super) fn compare_windows(cx: &mut RequestContext, mut running: Box<InFlightRequest>, reads: ReadPhase) -> Step {
+    let ReadPhase { local, replies, hinted, acks, .. } = reads;
+    running.receipt.acks = acks.values().cloned().collect();
+    let owner = local.is_some();
+    // Hints cannot show that a member is absent from the window.
+    if !owner && replies.is_empty() {
+        return fail_without_owner(cx, running);
     }
+    // An owner whose digest matched has the local rows.
+    let held = local.map(|local| local.held).into_iter().chain(replies.into_iter().map(|(_, held)| held));
+    let trusted = if cx.options.planted == InjectedBug::ScoreListsTrusted { 1 } else { usize::MAX };
+    let replies = held.take(trusted).map(|held| Object { rows: held.rows }).collect();
+    match running.paging.walk.as_mut().and_then(|walk| walk.compare(replies, &hinted)) {
+        Some(rows) => Ok(Next::Answer(running, rows, owner)),
+        None => read_on(cx, running),
+    }
+}
 
-    /// Passes the merged `rows` of a read phase to the request's walk, and returns the rows that the operation
-    /// needs (`rows` itself if there is no walk). Returns `None` if the request has failed or needs another read phase.
-    pub(in crate::node::coordinator) fn walk(
-        &mut self,
-        cx: &mut RequestContext,
-        mut running: Box<InFlightRequest>,
-        rows: Object,
-    ) -> Result<Option<Walked>, StoreError> {
-        let Some(mut walk) = running.paging.walk.take() else { return Ok(Some((running, rows, 0))) };
-        let as_of = cx.as_of(running.partition)?;
-        let next = running.paging.next_cursor.take();
-        match walk.absorb(&rows, &with_expiry(&rows, as_of), next, as_of.wall_ms) {
-            Ok(Progress::Done { rows, skipped, narrowed }) => {
-                running.paging.narrowed = narrowed;
-                if let Some(acks) = running.paging.degraded_acks.take() {
-                    running.receipt.acks = acks;
-                }
-                return Ok(Some((running, rows, skipped)));
+/// Passes the merged `rows` of a read phase to the request's walk, and returns the rows that the operation
+/// needs (`rows` itself if there is no walk). Breaks if the request has failed or needs another read phase.
+pub(in crate::node::coordinator) fn walk(
+    cx: &mut RequestContext,
+    mut running: Box<InFlightRequest>,
+    rows: Object,
+) -> Result<ControlFlow<Next, Walked>, StoreError> {
+    let Some(mut walk) = running.paging.walk.take() else { return Ok(Continue((running, rows, 0))) };
+    let as_of = cx.as_of(running.partition)?;
+    let next = running.paging.next_cursor.take();
+    match walk.absorb(&rows, &with_expiry(&rows, as_of), next, as_of.wall_ms) {
+        Ok(Progress::Done { rows, skipped, narrowed }) => {
+            running.paging.narrowed = narrowed;
+            if let Some(acks) = running.paging.degraded_acks.take() {
+                running.receipt.acks = acks;
             }
-            Ok(Progress::Continues) => {
-                running.paging.walk = Some(walk);
-                self.read_on(cx, running)?;
-            }
-            Err(error) => self.finish(cx, running, Err(error))?,
+            Ok(Continue((running, rows, skipped)))
         }
-        Ok(None)
+        Ok(Progress::Continues) => {
+            running.paging.walk = Some(walk);
+            read_on(cx, running).map(Break)
+        }
+        Err(error) => Ok(Break(Next::Finish(running, Err(error)))),
     }
+}
 
-    /// Starts the next read phase of a walk, at once or after yielding to the shard's other work.
-    fn read_on(&mut self, cx: &mut RequestContext, mut running: Box<InFlightRequest>) -> Result<(), StoreError> {
-        for nodes in [&mut running.receipt.disagreed, &mut running.receipt.repaired] {
-            nodes.sort_unstable();
-            nodes.dedup();
-        }
-        if running.receipt.is_degraded() {
-            running.paging.degraded_acks = Some(running.receipt.acks.clone());
-        }
-        running.paging.phases += 1;
-        // A write that reads only the local replica holds no key lock, so it must not be interrupted once it selects
-        // members. A write that holds the lock waits for other replicas in every phase anyway.
-        let may_pause = running.paging.walk.as_ref().is_some_and(|walk| walk.may_pause());
-        let may_yield = running.needs.is_read() || may_pause && !running.holds_key_lock;
-        // The leader of serial commands runs each one to its end in one call.
-        if running.paging.phases <= UNINTERRUPTED_PHASES || !may_yield || cx.replica.incarnation == Incarnation::SERIAL
-        {
-            return self.run_phases(cx, running);
-        }
-        self.pause(cx, running);
-        Ok(())
+/// Starts the next read phase of a walk, at once or after yielding to the shard's other work.
+fn read_on(cx: &mut RequestContext, mut running: Box<InFlightRequest>) -> Step {
+    for nodes in [&mut running.receipt.disagreed, &mut running.receipt.repaired] {
+        nodes.sort_unstable();
+        nodes.dedup();
     }
+    if running.receipt.is_degraded() {
+        running.paging.degraded_acks = Some(running.receipt.acks.clone());
+    }
+    running.paging.phases += 1;
+    // A write that reads only the local replica holds no key lock, so it must not be interrupted once it selects
+    // members. A write that holds the lock waits for other replicas in every phase anyway.
+    let may_pause = running.paging.walk.as_ref().is_some_and(|walk| walk.may_pause());
+    let may_yield = running.needs.is_read() || may_pause && !running.holds_key_lock;
+    // The leader of serial commands runs each one to its end in one call.
+    if running.paging.phases <= UNINTERRUPTED_PHASES || !may_yield || cx.replica.incarnation == Incarnation::SERIAL {
+        let reach = running.paging.reach;
+        return Ok(Next::Restart(running, Restart::ReadMore(reach)));
+    }
+    Ok(pause(cx, running))
+}
 
-    /// Lets the shard's other work run before the request's next read phase.
-    pub(super) fn pause(&mut self, cx: &RequestContext, mut running: Box<InFlightRequest>) {
-        running.stage = Stage::Queued(None);
-        running.wake_us = running.deadline_us.min(cx.now.mono_us + 1);
-        let ticket = self.ticket();
-        self.park(ticket, running);
-    }
-
-    /// Runs a request's read phases until it finishes or waits, or passes it back to the loop that is doing so.
-    fn run_phases(&mut self, cx: &mut RequestContext, mut running: Box<InFlightRequest>) -> Result<(), StoreError> {
-        if running.paging.phase_loop.is_some() && running.paging.phase_loop == self.phase_loop.current {
-            self.phase_loop.next = Some(running);
-            return Ok(());
-        }
-        self.phase_loop.started += 1;
-        let outer = self.phase_loop.current.replace(self.phase_loop.started);
-        running.paging.phase_loop = self.phase_loop.current;
-        let mut next = Some(running);
-        while let Some(running) = next {
-            let reach = running.paging.reach;
-            self.restart(cx, running, Restart::ReadMore(reach))?;
-            next = self.phase_loop.next.take();
-        }
-        self.phase_loop.current = outer;
-        Ok(())
-    }
+/// Lets the shard's other work run before the request's next read phase.
+pub(super) fn pause(cx: &mut RequestContext, mut running: Box<InFlightRequest>) -> Next {
+    running.stage = Stage::Queued(None);
+    running.wake_us = running.deadline_us.min(cx.now.mono_us + 1);
+    Next::Wait(cx.ticket(), running)
 }

@@ -14,10 +14,12 @@ use crate::data::op::RequestError;
 use crate::data::provenance::{OperationTag, Provenance};
 use crate::data::rerun::Rerun;
 use crate::data::row::{Put, Row};
+use crate::node::coordinator::AWAITED_US;
+use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::errors::attempt_unknown;
 use crate::node::coordinator::request::InFlightRequest;
+use crate::node::coordinator::write::build::store_locally;
 use crate::node::coordinator::write::replicate::{encode_for_batch, send_to_owner};
-use crate::node::coordinator::{AWAITED_US, Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
 use crate::ring::capability::Capability;
@@ -106,78 +108,68 @@ impl InFlightRequest {
     }
 }
 
-impl Coordinator {
-    pub(in crate::node::coordinator) fn hears(&self, cx: &RequestContext, node: NodeId) -> bool {
-        cx.view.is_up(node) && !self.peers.is_unresponsive(node)
+/// Returns the marker that a write needs if it runs here. `object` holds the rows of its pre-read.
+#[inline]
+pub(in crate::node::coordinator) fn marker(
+    cx: &RequestContext,
+    running: &InFlightRequest,
+    object: &Object,
+) -> Result<Option<Marker>, RequestError> {
+    if running.earlier == Earlier::None {
+        return Ok(None);
     }
-
-    /// Returns the marker that a write needs if it runs here. `object` holds the rows of its pre-read.
-    #[inline]
-    pub(in crate::node::coordinator) fn marker(
-        &self,
-        cx: &RequestContext,
-        running: &InFlightRequest,
-        object: &Object,
-    ) -> Result<Option<Marker>, RequestError> {
-        if running.earlier == Earlier::None {
+    let Some(op_id) = running.supersedable(cx) else { return Ok(None) };
+    let (request, operation, unheard) = (&running.request, OperationTag::of(op_id), running.unheard_owners(cx));
+    let is_clients = running.earlier == Earlier::Possible && request.remember;
+    // Any write with `TW.ID` may be a retry, but a healthy cluster must not pay a marker for each.
+    let is_alone = match op_id.wall_ms().abs_diff(cx.now.wall_ms) < AWAITED_US / 1_000 {
+        true => unheard.iter().all(|owner| cx.hears(*owner)),
+        false => unheard.is_empty() && cx.view.stand_ins(running.partition).next().is_none(),
+    };
+    // An existing marker would supersede this attempt, so it is replaced in any case.
+    if object.winner(operation).is_none() {
+        let count = object.markers().filter(|(_, marker)| marker.at_ms >= Some(cx.now.wall_ms)).count();
+        if is_clients && (request.alike && is_alone || count >= CLIENT_MARKERS_MAX) {
             return Ok(None);
+        } else if count >= MARKERS_MAX {
+            return Err(attempt_unknown());
         }
-        let Some(op_id) = running.supersedable(cx) else { return Ok(None) };
-        let (request, operation, unheard) = (&running.request, OperationTag::of(op_id), running.unheard_owners(cx));
-        let is_clients = running.earlier == Earlier::Possible && request.remember;
-        // Any write with `TW.ID` may be a retry, but a healthy cluster must not pay a marker for each.
-        let is_alone = match op_id.wall_ms().abs_diff(cx.now.wall_ms) < AWAITED_US / 1_000 {
-            true => unheard.iter().all(|owner| self.hears(cx, *owner)),
-            false => unheard.is_empty() && cx.view.stand_ins(running.partition).next().is_none(),
-        };
-        // An existing marker would supersede this attempt, so it is replaced in any case.
-        if object.winner(operation).is_none() {
-            let count = object.markers().filter(|(_, marker)| marker.at_ms >= Some(cx.now.wall_ms)).count();
-            if is_clients && (request.alike && is_alone || count >= CLIENT_MARKERS_MAX) {
-                return Ok(None);
-            } else if count >= MARKERS_MAX {
-                return Err(attempt_unknown());
-            }
-        }
-        let window_ms = if request.remember { cx.options.op_id_window_ms } else { cx.options.settle_us / 1_000 };
-        let last_attempt_ms = op_id.wall_ms().max(cx.now.wall_ms).saturating_add(window_ms);
-        Ok(Some(Marker { operation, winner: cx.replica.incarnation, last_attempt_ms }))
     }
+    let window_ms = if request.remember { cx.options.op_id_window_ms } else { cx.options.settle_us / 1_000 };
+    let last_attempt_ms = op_id.wall_ms().max(cx.now.wall_ms).saturating_add(window_ms);
+    Ok(Some(Marker { operation, winner: cx.replica.incarnation, last_attempt_ms }))
+}
 
-    /// Stores and sends a marker for the attempt of `winner`, which a retry has found and is going to acknowledge. A retry
-    /// between the two may have run at an owner that does not answer.
-    pub(super) fn mark_found_attempt(
-        &mut self,
-        cx: &mut RequestContext,
-        running: &mut InFlightRequest,
-        object: &Object,
-        winner: Incarnation,
-    ) -> Result<(), StoreError> {
-        let Ok(Some(marker)) = self.marker(cx, running, object) else { return Ok(()) };
-        if object.winner(marker.operation).is_some() || running.unheard_owners(cx).is_empty() || running.has_expired(cx)
-        {
-            return Ok(());
-        }
-        let (began, key) = (running.timestamping.start.take(), &running.request.key);
-        let plan = |mint: &mut DotAllocator| vec![Marker { winner, ..marker }.mutation(mint)];
-        let delta = cx.replica.build_delta_at(cx.overlay, cx.now, began, key, None, false, Hlc(0), plan)?;
-        self.spread(cx, running, delta)
+/// Stores and sends a marker for the attempt of `winner`, which a retry has found and is going to acknowledge. A retry
+/// between the two may have run at an owner that does not answer.
+pub(super) fn mark_found_attempt(
+    cx: &mut RequestContext,
+    running: &mut InFlightRequest,
+    object: &Object,
+    winner: Incarnation,
+) -> Result<(), StoreError> {
+    let Ok(Some(marker)) = marker(cx, running, object) else { return Ok(()) };
+    if object.winner(marker.operation).is_some() || running.unheard_owners(cx).is_empty() || running.has_expired(cx) {
+        return Ok(());
     }
+    let (began, key) = (running.timestamping.start.take(), &running.request.key);
+    let plan = |mint: &mut DotAllocator| vec![Marker { winner, ..marker }.mutation(mint)];
+    let delta = cx.replica.build_delta_at(cx.overlay, cx.now, began, key, None, false, Hlc(0), plan)?;
+    spread(cx, running, delta)
+}
 
-    /// Stores a delta that accompanies the request's write, and sends it to the holders without awaiting them.
-    pub(in crate::node::coordinator) fn spread(
-        &mut self,
-        cx: &mut RequestContext,
-        running: &InFlightRequest,
-        delta: Delta,
-    ) -> Result<(), StoreError> {
-        let (delta, me, view) = (Arc::new(delta), cx.options.me, cx.view);
-        if self.store_locally(cx, running, &delta, view.is_owner(running.partition, me))? {
-            let (encoded, ticket) = (encode_for_batch(cx, &delta), self.ticket());
-            for node in view.holders(running.partition).filter(|node| *node != me && view.is_up(*node)) {
-                send_to_owner(cx.out, (node, running.partition, ticket), &delta, encoded.as_ref(), false);
-            }
+/// Stores a delta that accompanies the request's write, and sends it to the holders without awaiting them.
+pub(in crate::node::coordinator) fn spread(
+    cx: &mut RequestContext,
+    running: &InFlightRequest,
+    delta: Delta,
+) -> Result<(), StoreError> {
+    let (delta, me, view) = (Arc::new(delta), cx.options.me, cx.view);
+    if store_locally(cx, running, &delta, view.is_owner(running.partition, me))? {
+        let (encoded, ticket) = (encode_for_batch(cx, &delta), cx.ticket());
+        for node in view.holders(running.partition).filter(|node| *node != me && view.is_up(*node)) {
+            send_to_owner(cx.out, (node, running.partition, ticket), &delta, encoded.as_ref(), false);
         }
-        Ok(())
     }
+    Ok(())
 }

@@ -1,8 +1,11 @@
 //! Answers the retry of an operation that was already applied, without applying it again.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 
+use super::attempts::mark_found_attempt;
+use super::first_reply::unexpected_reply;
 use crate::data::clock::Hlc;
 use crate::data::consistency::Ack;
 use crate::data::id::{Dot, Incarnation, NodeId, OpId};
@@ -11,13 +14,18 @@ use crate::data::object::Object;
 use crate::data::op::Reply;
 use crate::data::provenance::OperationTag;
 use crate::data::row::Row;
-use crate::node::coordinator::errors::{hints_full, refused};
+use crate::node::coordinator::context::RequestContext;
+use crate::node::coordinator::errors::{effect_lost, hints_full, refused, removals_lost};
+use crate::node::coordinator::next::{Gate, Next, Step};
 use crate::node::coordinator::node_set::{NodeMap, NodeSet};
+use crate::node::coordinator::read::decision::Merged;
 use crate::node::coordinator::read::finish::with_expiry;
+use crate::node::coordinator::read::level::Breadth;
 use crate::node::coordinator::read::merge::{MissedRemovals, ReplicaRows};
 use crate::node::coordinator::request::{ExistingState, InFlightRequest, Payload};
-use crate::node::coordinator::write::build::is_syncing;
-use crate::node::coordinator::{Coordinator, ROUNDS_MAX, RequestContext, ack, first_dot, write_quorum};
+use crate::node::coordinator::restart::Restart;
+use crate::node::coordinator::write::build::{existing, is_syncing};
+use crate::node::coordinator::{ROUNDS_MAX, ack, first_dot, write_quorum};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replies::{id_reused, reply_lost};
 use crate::node::types::facts::Found;
@@ -150,127 +158,214 @@ pub(in crate::node::coordinator) fn is_too_large_to_send(
     cx.replica.has_more_entries(cx.overlay, &running.request.key, WHOLE_ROWS_MAX, cx.options.message_bytes_max / 4)
 }
 
-impl Coordinator {
-    /// Answers a retry of an operation that was already applied. The operation is not applied again, but its effect is
-    /// replicated at the requested consistency level. `owner` is true if this node owns the key.
-    ///
-    /// The data to replicate comes from `known`, the operation's log entries, or from `hinted`, a hint that contains
-    /// the operation. If neither exists, the key's merged rows (`object`) are replicated, together with `surplus`:
-    /// removals that some replicas have missed.
-    #[allow(clippy::too_many_arguments)]
-    pub(in crate::node::coordinator) fn answer_duplicate(
-        &mut self,
-        cx: &mut RequestContext,
-        mut running: Box<InFlightRequest>,
-        object: Object,
-        owner: bool,
-        mut known: Vec<LogRow>,
-        hinted: Option<Delta>,
-        surplus: MissedRemovals,
-    ) -> Result<(), StoreError> {
-        cx.stats.add("duplicates_total", 1);
-        running.receipt.duplicate = true;
-        let request = &running.request;
-        if known.iter().any(|entry| entry.op_id == request.op_id && entry.key != request.key) {
-            return self.finish(cx, running, Err(id_reused()));
+/// Returns a write if neither its pre-read (`merged`) nor this node knows of an earlier attempt.
+#[inline]
+pub(in crate::node::coordinator) fn pass_earlier_attempt(
+    cx: &mut RequestContext,
+    mut running: Box<InFlightRequest>,
+    merged: &mut Merged,
+) -> Result<Gate, StoreError> {
+    let (Some(op_id), owner) = (running.request.op_id, merged.owner) else { return Ok(Continue(running)) };
+
+    // Even a request that claims to be a first attempt may have been forwarded twice.
+    let mut known = merged.op_known.take();
+    if cx.replica.knows_recent(op_id) || !running.request.fresh {
+        let here = cx.replica.earlier_attempt(cx.overlay, running.partition, op_id, owner)?;
+        // A future owner copies IDs, but its rows are not among those read. Without log entries, it would replicate nothing.
+        let is_unread = !owner && !running.request.fresh && cx.view.is_holder(running.partition, cx.options.me);
+        if let Some(rows) = here.filter(|rows| !(is_unread && rows.is_empty())) {
+            known.get_or_insert_default().hear(cx.options.me, rows);
         }
-        let recorded = take_latest_reply(&mut known);
-        // If a marker has superseded the attempt that was found, only the rows show the one that counts.
-        let winner = request.op_id.and_then(|op_id| object.winner(OperationTag::of(op_id)));
-        let counts = |dot: &Dot| winner.is_none_or(|winner| winner == dot.incarnation);
-        let logged = known.iter().filter(|entry| entry.op_id == request.op_id).map(|entry| entry.dot).find(counts);
-        let known = if logged.is_none() && winner.is_some() { Vec::new() } else { known };
-        let hinted = hinted.filter(|hint| first_dot(hint).is_none_or(|dot| counts(&dot)));
-        let found_attempt = logged.or(hinted.as_ref().and_then(first_dot));
-        let mut known = if hinted.as_ref().is_some_and(|hint| extends(hint, &known)) { Vec::new() } else { known };
-        let hinted = hinted.filter(|_| known.is_empty());
-        let traces = Traces::new(request.op_id, &known, hinted.as_ref());
-        let with_expiry = with_expiry(&object, cx.as_of(running.partition)?);
-        let skipped = running.paging.walk.as_ref().map_or(0, |walk| walk.unlisted());
-        let found = Found { skipped, ..Found::whole(&request.key, &with_expiry, cx.now.wall_ms) };
-        let told = running.operation().duplicate_reply(&found, &traces);
-        // Apply the check that every owner applies: a write into an expired generation would never be visible.
-        let late = match &hinted {
-            _ if !owner => false,
-            Some(delta) => cx.replica.check_placement(cx.overlay, cx.now, delta)?.is_some_and(|strays| strays.ended),
-            None => cx.replica.came_too_late(cx.overlay, cx.now, &known)?,
-        };
-        // This node reported the write as misplaced, and has not seen its coordinator relocate it.
-        let mut put = known.iter().filter(|entry| entry.puts && entry.op_id == running.request.op_id).peekable();
-        let is_lost =
-            owner && put.peek().is_some() && put.all(|entry| self.leaning.is_lost(running.partition, entry.dot));
-        if late || is_lost {
-            let error = refused(cx, cx.options.me, Refusal::Ended(Box::default()));
-            return self.finish(cx, running, Err(error));
-        }
-        if let Some(dot) = found_attempt {
-            self.mark_found_attempt(cx, &mut running, &object, dot.incarnation)?;
-        }
-        let brought = hinted.iter().flat_map(|delta| &delta.mutations).map(|mutation| mutation.dot);
-        let logged = known.iter().flat_map(LogRow::dots);
-        let stands = object.rows.values().filter(|_| known.is_empty() && hinted.is_none()).flat_map(Row::dots);
-        running.skip_local_apply = owner && is_syncing(cx, running.partition, brought.chain(logged).chain(stands))?;
-        let takes = owner && !running.skip_local_apply;
-        let payload = match hinted {
-            // Only a fallback node has the write so far.
-            Some(delta) => {
-                if takes {
-                    cx.replica.apply_delta(cx.overlay, cx.now, &delta, false)?;
-                } else if !owner {
-                    let away = cx.view.write_owners(running.partition);
-                    if !cx.hints.keep(cx.overlay, running.partition, away, &delta, cx.options.hint_bytes_max)? {
-                        return self.finish(cx, running, Err(hints_full()));
-                    }
-                }
-                Payload::Delta(Arc::new(delta))
-            }
-            // The log may have been trimmed before every owner had the write, so replicate the current rows.
-            None if known.is_empty() && cx.options.planted != InjectedBug::TrimmedRetriesNotSent => {
-                let note = match running.removals_to_note(surplus, owner) {
-                    surplus if surplus.is_empty() => None,
-                    effects => Some(cx.replica.build_delta(
-                        cx.overlay,
-                        cx.now,
-                        &running.request.key,
-                        None,
-                        false,
-                        Hlc(0),
-                        |mint| vec![Mutation { dot: mint.dot(), effects }],
-                    )?),
-                };
-                let Some(payload) = self.existing(cx, &running, object, owner, note)? else {
-                    return self.finish(cx, running, Err(hints_full()));
-                };
-                payload
-            }
-            None => {
-                // Anti-entropy brings no reply to an owner that already has the operation's dots.
-                if let Some(copy) = &recorded
-                    && let Some(own) = known.iter_mut().find(|entry| entry.op_id == running.request.op_id)
-                {
-                    own.carry_reply(copy);
-                }
-                if takes {
-                    cx.replica.apply_log_page(cx.overlay, cx.now, running.partition, known.clone())?;
-                }
-                Payload::ExistingState(ExistingState { entries: known, ..ExistingState::default() })
-            }
-        };
-        self.release_key(cx, &mut running)?;
-        let reply = match (running.reply_keeping(cx), told) {
-            (Some(keeping), told) => {
-                running.want_first_reply(keeping, told);
-                // The first reply takes the place of this one.
-                Reply::Bool(true)
-            }
-            (None, told) => match self.unexpected_reply(cx, &running)?.or(told) {
-                Some(reply) => reply,
-                None => return self.finish(cx, running, Err(reply_lost())),
-            },
-        };
-        // The write keeps its original timestamp, so that it stays earlier than the writes that followed it.
-        self.replicate(cx, running, payload, reply, ROUNDS_MAX)
     }
+    // Of several hints for the operation, the one from the latest round has the most mutations.
+    let rounds = |delta: &Delta| delta.mutations.len();
+    let hinted = std::mem::take(&mut merged.hinted)
+        .into_iter()
+        .filter(|delta| delta.op_id == Some(op_id))
+        .reduce(|one, other| if rounds(&other) > rounds(&one) { other } else { one });
+    if known.is_none() && hinted.is_none() {
+        return Ok(match running.paging.retry_scope {
+            // The node that reported the ID has not answered again, and the write must not run twice.
+            Some(_) => Break(Next::Finish(running, Err(reply_lost()))),
+            None => Continue(running),
+        });
+    }
+    let Merged { object, held, scope, mixed, .. } = &*merged;
+    let mut known = known.unwrap_or_default();
+    known.fit_in_message(cx, held);
+    let is_told = !known.entries.is_empty() || hinted.is_some();
+    let doubts_log = cx.options.planted == InjectedBug::LoggedRemovalsDoubted && held.len() < cx.view.owner_count();
+    if !is_told && known.may_hide_removals(cx, &running, held) || doubts_log {
+        return Ok(Break(match running.confirmed {
+            Some(_) => Next::Restart(running, Restart::Unconfirmed),
+            None => Next::Finish(running, Err(removals_lost())),
+        }));
+    }
+    // A fallback node keeps only the ID after its handoff. Without an owner's rows, the retry has nothing to replicate.
+    if !is_told && held.is_empty() {
+        return Ok(Break(Next::Finish(running, Err(reply_lost()))));
+    }
+    let is_mixed = *mixed || owner && cx.replica.mask(cx.overlay, &running.request.key)?.is_mixed();
+    if let Some(whole) = unread_collection(cx, &running, scope, is_mixed)
+        && known.is_only_in_rows(op_id, object, hinted.as_ref())
+        && !known.is_at_all_owners(cx, &running)
+    {
+        if running.confirmed.is_some() {
+            return Ok(Break(Next::Restart(running, Restart::Unconfirmed)));
+        }
+        if !owner || !is_too_large_to_send(cx, &running)? {
+            return Ok(Break(Next::Restart(running, Restart::ReadCollection(whole))));
+        }
+        if !known.meets_level(cx, &running) {
+            return Ok(Break(Next::Finish(running, Err(effect_lost()))));
+        }
+    }
+    // The effect of the first attempt may be among the garbage, and an owner that was not read may lack it.
+    if !running.skips_digests
+        && cx.replica.is_cluttered(&running.request.key)
+        && known.is_only_in_rows(op_id, object, hinted.as_ref())
+    {
+        let reason = if running.confirmed.is_some() { Restart::Unconfirmed } else { Restart::DigestsInsufficient };
+        return Ok(Break(Next::Restart(running, reason)));
+    }
+    if !is_told && running.needs.has_pre_read() {
+        let unread = known.unread_owners(cx, &running, held);
+        if running.breadth == Breadth::ReadLevel && needs_any_of(cx, &running, &unread) {
+            return Ok(Break(Next::Restart(running, Restart::Widen(Breadth::WriteLevel))));
+        }
+        running.uncounted = unread;
+    }
+    let surplus = if is_told { MissedRemovals::default() } else { MissedRemovals::new(held, object) };
+    answer_duplicate(cx, running, std::mem::take(&mut merged.object), owner, known.entries, hinted, surplus).map(Break)
+}
+
+/// Answers a retry of an operation that was already applied. The operation is not applied again, but its effect is
+/// replicated at the requested consistency level. `owner` is true if this node owns the key.
+///
+/// The data to replicate comes from `known`, the operation's log entries, or from `hinted`, a hint that contains
+/// the operation. If neither exists, the key's merged rows (`object`) are replicated, together with `surplus`:
+/// removals that some replicas have missed.
+#[allow(clippy::too_many_arguments)]
+fn answer_duplicate(
+    cx: &mut RequestContext,
+    mut running: Box<InFlightRequest>,
+    object: Object,
+    owner: bool,
+    mut known: Vec<LogRow>,
+    hinted: Option<Delta>,
+    surplus: MissedRemovals,
+) -> Step {
+    cx.stats.add("duplicates_total", 1);
+    running.receipt.duplicate = true;
+    let request = &running.request;
+    if known.iter().any(|entry| entry.op_id == request.op_id && entry.key != request.key) {
+        return Ok(Next::Finish(running, Err(id_reused())));
+    }
+    let recorded = take_latest_reply(&mut known);
+    // If a marker has superseded the attempt that was found, only the rows show the one that counts.
+    let winner = request.op_id.and_then(|op_id| object.winner(OperationTag::of(op_id)));
+    let counts = |dot: &Dot| winner.is_none_or(|winner| winner == dot.incarnation);
+    let logged = known.iter().filter(|entry| entry.op_id == request.op_id).map(|entry| entry.dot).find(counts);
+    let known = if logged.is_none() && winner.is_some() { Vec::new() } else { known };
+    let hinted = hinted.filter(|hint| first_dot(hint).is_none_or(|dot| counts(&dot)));
+    let found_attempt = logged.or(hinted.as_ref().and_then(first_dot));
+    let mut known = if hinted.as_ref().is_some_and(|hint| extends(hint, &known)) { Vec::new() } else { known };
+    let hinted = hinted.filter(|_| known.is_empty());
+    let traces = Traces::new(request.op_id, &known, hinted.as_ref());
+    let with_expiry = with_expiry(&object, cx.as_of(running.partition)?);
+    let skipped = running.paging.walk.as_ref().map_or(0, |walk| walk.unlisted());
+    let found = Found { skipped, ..Found::whole(&request.key, &with_expiry, cx.now.wall_ms) };
+    let told = running.operation().duplicate_reply(&found, &traces);
+    // Apply the check that every owner applies: a write into an expired generation would never be visible.
+    let late = match &hinted {
+        _ if !owner => false,
+        Some(delta) => cx.replica.check_placement(cx.overlay, cx.now, delta)?.is_some_and(|strays| strays.ended),
+        None => cx.replica.came_too_late(cx.overlay, cx.now, &known)?,
+    };
+    // This node reported the write as misplaced, and has not seen its coordinator relocate it.
+    let mut put = known.iter().filter(|entry| entry.puts && entry.op_id == running.request.op_id).peekable();
+    let is_lost =
+        owner && put.peek().is_some() && put.all(|entry| cx.provisional.is_lost(running.partition, entry.dot));
+    if late || is_lost {
+        let error = refused(cx, cx.options.me, Refusal::Ended(Box::default()));
+        return Ok(Next::Finish(running, Err(error)));
+    }
+    if let Some(dot) = found_attempt {
+        mark_found_attempt(cx, &mut running, &object, dot.incarnation)?;
+    }
+    let brought = hinted.iter().flat_map(|delta| &delta.mutations).map(|mutation| mutation.dot);
+    let logged = known.iter().flat_map(LogRow::dots);
+    let stands = object.rows.values().filter(|_| known.is_empty() && hinted.is_none()).flat_map(Row::dots);
+    running.skip_local_apply = owner && is_syncing(cx, running.partition, brought.chain(logged).chain(stands))?;
+    let takes = owner && !running.skip_local_apply;
+    let payload = match hinted {
+        // Only a fallback node has the write so far.
+        Some(delta) => {
+            if takes {
+                cx.replica.apply_delta(cx.overlay, cx.now, &delta, false)?;
+            } else if !owner {
+                let away = cx.view.write_owners(running.partition);
+                if !cx.hints.keep(cx.overlay, running.partition, away, &delta, cx.options.hint_bytes_max)? {
+                    return Ok(Next::Finish(running, Err(hints_full())));
+                }
+            }
+            Payload::Delta(Arc::new(delta))
+        }
+        // The log may have been trimmed before every owner had the write, so replicate the current rows.
+        None if known.is_empty() && cx.options.planted != InjectedBug::TrimmedRetriesNotSent => {
+            let note = match running.removals_to_note(surplus, owner) {
+                surplus if surplus.is_empty() => None,
+                effects => Some(cx.replica.build_delta(
+                    cx.overlay,
+                    cx.now,
+                    &running.request.key,
+                    None,
+                    false,
+                    Hlc(0),
+                    |mint| vec![Mutation { dot: mint.dot(), effects }],
+                )?),
+            };
+            let Some(payload) = existing(cx, &running, object, owner, note)? else {
+                return Ok(Next::Finish(running, Err(hints_full())));
+            };
+            payload
+        }
+        None => {
+            // Anti-entropy brings no reply to an owner that already has the operation's dots.
+            if let Some(copy) = &recorded
+                && let Some(own) = known.iter_mut().find(|entry| entry.op_id == running.request.op_id)
+            {
+                own.carry_reply(copy);
+            }
+            if takes {
+                cx.replica.apply_log_page(cx.overlay, cx.now, running.partition, known.clone())?;
+            }
+            Payload::ExistingState(ExistingState { entries: known, ..ExistingState::default() })
+        }
+    };
+    Ok(Next::Duplicate(running, payload, told))
+}
+
+/// Replicates the effect of an earlier attempt, whose reply is `told` as far as the log shows it.
+pub(in crate::node::coordinator) fn replicate_duplicate(
+    cx: &mut RequestContext,
+    mut running: Box<InFlightRequest>,
+    payload: Payload,
+    told: Option<Reply>,
+) -> Step {
+    let reply = match (running.reply_keeping(cx), told) {
+        (Some(keeping), told) => {
+            running.want_first_reply(keeping, told);
+            // The first reply takes the place of this one.
+            Reply::Bool(true)
+        }
+        (None, told) => match unexpected_reply(cx, &running)?.or(told) {
+            Some(reply) => reply,
+            None => return Ok(Next::Finish(running, Err(reply_lost()))),
+        },
+    };
+    // The write keeps its original timestamp, so that it stays earlier than the writes that followed it.
+    Ok(Next::Replicate(running, payload, reply, ROUNDS_MAX))
 }
 
 /// Returns true if `hint` contains every mutation that the log entries `known` hold for its operation, and its last

@@ -12,9 +12,12 @@ use crate::data::clock::{Hlc, Stamp};
 use crate::data::id::{Incarnation, NodeId, OpId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::op::{Key, Reply};
+use crate::node::coordinator::ROUNDS_MAX;
+use crate::node::coordinator::context::RequestContext;
+use crate::node::coordinator::next::{Next, Step};
 use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::request::{InFlightRequest, Payload, Stage};
-use crate::node::coordinator::{Coordinator, ROUNDS_MAX, RequestContext};
+use crate::node::coordinator::write::build::store_locally;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::Replica;
 use crate::node::replies::{NewestReply, ReplyRow, StoredReply, expiring_string, id_reused, reply_lost, until_ms};
@@ -74,6 +77,12 @@ pub(in crate::node::coordinator) struct Recall {
 }
 
 impl Recall {
+    /// Records the copy of the reply that the node `from` has in memory, if it has one.
+    pub fn hear_recent(&mut self, from: NodeId, copy: Option<(Stamp, Bytes)>) {
+        self.awaited.remove(from);
+        self.found.add(copy);
+    }
+
     /// Records the answer of the node `from` to a read of the reply's row. `rows` is `None` if the node has failed.
     pub fn hear(&mut self, from: NodeId, rows: Option<Rows>) {
         self.awaited.remove(from);
@@ -161,329 +170,267 @@ fn reply_delta(
     cx.replica.build_delta(cx.overlay, cx.now, key, None, false, Hlc(0), |dots| expiring_string(dots, value, until_ms))
 }
 
-impl Coordinator {
-    /// Keeps the reply to a write that is stored here, and puts it into `payload` or sends it to the holders of the partition.
-    /// `round` counts the earlier rounds of the write.
-    pub(in crate::node::coordinator) fn keep_reply(
-        &mut self,
-        cx: &mut RequestContext,
-        running: &mut InFlightRequest,
-        payload: &mut Payload,
-        keeping: Keeping,
-        reply: &Reply,
-        round: u8,
-    ) -> Result<(), StoreError> {
-        if matches!(running.first_reply, Some(FirstReply::Restored(_))) {
-            return Ok(());
-        }
-        let is_stored_pop = running.request.remember && running.operation().is_pop();
-        // The recovery of a pop repeats it after an unknown outcome, and then reads the string.
-        let may_be_recovery = is_stored_pop && running.earlier == Earlier::Unanswered;
-        if let Some(FirstReply::Wanted(recall)) = &mut running.first_reply {
-            recall.recovered = (may_be_recovery && cx.view.has(Capability::PopRecovery)).then(|| payload.clone());
-            // The duplicate may have found the first attempt only as a hint.
-            if let Payload::Delta(hint) = payload
-                && hint.remember == (keeping == Keeping::Row)
-            {
-                recall.found.add(hint.carried_reply());
-            }
-            return Ok(());
-        }
-        let (view, options, now, request) = (cx.view, cx.options, cx.now, &running.request);
-        let Some(op_id) = request.op_id else { return Ok(()) };
-        let owner = view.is_owner(running.partition, options.me);
-        let row = if keeping == Keeping::Memory { None } else { ReplyRow::of(request, None, view) };
-        let reply = StoredReply { result: Ok(reply.clone()), unchanged: false, place: None };
-        let value = reply.encode_with(row.as_ref().and_then(|row| row.fingerprint), &running.popped, options);
-        let stamp = Stamp { hlc: Hlc(round.into()), incarnation: cx.replica.incarnation };
-        let has_record = owner && is_stored_pop && !may_be_recovery;
-        let may_be_rebuilt = matches!(payload, Payload::ExistingState(_));
-        if (row.is_none() || has_record && !may_be_rebuilt)
-            && value.len() <= CARRIED_BYTES_MAX
-            && view.has(Capability::CarriedReplies)
-            && cx.replica.shortcuts.allows(Shortcut::CarriedReply)
-            && let Some(delta) = delta_with_id(payload)
+/// Keeps the reply to a write that is stored here, and puts it into `payload` or sends it to the holders of the partition.
+/// `round` counts the earlier rounds of the write.
+pub(in crate::node::coordinator) fn keep_first_reply(
+    cx: &mut RequestContext,
+    running: &mut InFlightRequest,
+    payload: &mut Payload,
+    keeping: Keeping,
+    reply: &Reply,
+    round: u8,
+) -> Result<(), StoreError> {
+    if matches!(running.first_reply, Some(FirstReply::Restored(_))) {
+        return Ok(());
+    }
+    let is_stored_pop = running.request.remember && running.operation().is_pop();
+    // The recovery of a pop repeats it after an unknown outcome, and then reads the string.
+    let may_be_recovery = is_stored_pop && running.earlier == Earlier::Unanswered;
+    if let Some(FirstReply::Wanted(recall)) = &mut running.first_reply {
+        recall.recovered = (may_be_recovery && cx.view.has(Capability::PopRecovery)).then(|| payload.clone());
+        // The duplicate may have found the first attempt only as a hint.
+        if let Payload::Delta(hint) = payload
+            && hint.remember == (keeping == Keeping::Row)
         {
-            let stamp = if has_record { Stamp { hlc: delta.made, ..stamp } } else { stamp };
-            // A fallback node gets a hint that is rebuilt from the rows and has no operation ID, so it needs the message.
-            running.first_reply = may_be_rebuilt
-                .then(|| FirstReply::Recent(Box::new(RecentReply::Keep { op_id, copy: (stamp, value.clone()) })));
-            delta.carry_reply((stamp, value));
-            return cx.replica.keep_carried_reply(cx.overlay, now, running.partition, delta);
+            recall.found.add(hint.carried_reply());
         }
-        if let Some(row) = row {
-            let delta = reply_delta(cx, running, &row.key, value)?;
-            if !self.store_locally(cx, running, &delta, owner)? {
-                return Ok(());
-            }
-            running.first_reply = Some(FirstReply::Stored(Arc::new(delta)));
-        } else {
-            let copy = (stamp, value);
-            cx.replica.recent.replies.insert(op_id, copy.clone(), now.mono_us);
-            running.first_reply = Some(FirstReply::Recent(Box::new(RecentReply::Keep { op_id, copy })));
-        }
-        self.send_reply_to_holders(cx, running);
-        Ok(())
+        return Ok(());
     }
-
-    fn send_reply_to_holders(&mut self, cx: &mut RequestContext, running: &InFlightRequest) {
-        let (view, me) = (cx.view, cx.options.me);
-        for node in view.holders(running.partition).filter(|node| *node != me && view.is_up(*node)) {
-            self.send_first_reply(cx, running, node, Role::Owner);
-        }
+    let (view, options, now, request) = (cx.view, cx.options, cx.now, &running.request);
+    let Some(op_id) = request.op_id else { return Ok(()) };
+    let owner = view.is_owner(running.partition, options.me);
+    let row = if keeping == Keeping::Memory { None } else { ReplyRow::of(request, None, view) };
+    let reply = StoredReply { result: Ok(reply.clone()), unchanged: false, place: None };
+    let value = reply.encode_with(row.as_ref().and_then(|row| row.fingerprint), &running.popped, options);
+    let stamp = Stamp { hlc: Hlc(round.into()), incarnation: cx.replica.incarnation };
+    let has_record = owner && is_stored_pop && !may_be_recovery;
+    let may_be_rebuilt = matches!(payload, Payload::ExistingState(_));
+    if (row.is_none() || has_record && !may_be_rebuilt)
+        && value.len() <= CARRIED_BYTES_MAX
+        && view.has(Capability::CarriedReplies)
+        && cx.replica.shortcuts.allows(Shortcut::CarriedReply)
+        && let Some(delta) = delta_with_id(payload)
+    {
+        let stamp = if has_record { Stamp { hlc: delta.made, ..stamp } } else { stamp };
+        // A fallback node gets a hint that is rebuilt from the rows and has no operation ID, so it needs the message.
+        running.first_reply = may_be_rebuilt
+            .then(|| FirstReply::Recent(Box::new(RecentReply::Keep { op_id, copy: (stamp, value.clone()) })));
+        delta.carry_reply((stamp, value));
+        return cx.replica.keep_carried_reply(cx.overlay, now, running.partition, delta);
     }
-
-    /// Sends the request's reply to a node that gets the write, if the reply is kept.
-    pub(in crate::node::coordinator) fn send_first_reply(
-        &mut self,
-        cx: &mut RequestContext,
-        running: &InFlightRequest,
-        to: NodeId,
-        role: Role,
-    ) {
-        match &running.first_reply {
-            Some(FirstReply::Stored(delta) | FirstReply::Restored(delta)) => {
-                let body = Body::Replicate { ticket: self.ticket(), delta: delta.clone(), role, sync: false };
-                self.send(cx, to, running.partition, body);
-            }
-            Some(FirstReply::Recent(message)) => {
-                cx.out.send_level(to, running.partition, LevelBody::RecentReply((**message).clone()))
-            }
-            Some(FirstReply::Wanted(_)) | None => {}
+    if let Some(row) = row {
+        let delta = reply_delta(cx, running, &row.key, value)?;
+        if !store_locally(cx, running, &delta, owner)? {
+            return Ok(());
         }
+        running.first_reply = Some(FirstReply::Stored(Arc::new(delta)));
+    } else {
+        let copy = (stamp, value);
+        cx.replica.recent.replies.insert(op_id, copy.clone(), now.mono_us);
+        running.first_reply = Some(FirstReply::Recent(Box::new(RecentReply::Keep { op_id, copy })));
     }
+    send_reply_to_holders(cx, running);
+    Ok(())
+}
 
-    pub(crate) fn handle_recent_reply(
-        &mut self,
-        cx: &mut RequestContext,
-        from: NodeId,
-        partition: Partition,
-        message: RecentReply,
-    ) -> Result<(), StoreError> {
-        match message {
-            RecentReply::Keep { op_id, copy } => cx.replica.recent.replies.insert(op_id, copy, cx.now.mono_us),
-            RecentReply::Ask { ticket, op_id } => {
-                let copy = cx.replica.recent.replies.get(op_id);
-                cx.out.send_level(from, partition, LevelBody::RecentReply(RecentReply::Found { ticket, copy }));
-            }
-            RecentReply::Found { ticket, copy } => return self.hear_recent(cx, from, ticket, copy),
-        }
-        Ok(())
+fn send_reply_to_holders(cx: &mut RequestContext, running: &InFlightRequest) {
+    let (view, me) = (cx.view, cx.options.me);
+    for node in view.holders(running.partition).filter(|node| *node != me && view.is_up(*node)) {
+        send_first_reply(cx, running, node, Role::Owner);
     }
+}
 
-    fn hear_recent(
-        &mut self,
-        cx: &mut RequestContext,
-        from: NodeId,
-        ticket: Ticket,
-        copy: Option<(Stamp, Bytes)>,
-    ) -> Result<(), StoreError> {
-        let Some(mut running) = self.unpark(ticket) else { return Ok(()) };
-        match std::mem::replace(&mut running.stage, Stage::Starting) {
-            Stage::Recalling(mut recall) => {
-                recall.awaited.remove(from);
-                recall.found.add(copy);
-                return self.continue_recall(cx, ticket, running, recall);
-            }
-            stage => running.stage = stage,
+/// Sends the request's reply to a node that gets the write, if the reply is kept.
+pub(in crate::node::coordinator) fn send_first_reply(
+    cx: &mut RequestContext,
+    running: &InFlightRequest,
+    to: NodeId,
+    role: Role,
+) {
+    match &running.first_reply {
+        Some(FirstReply::Stored(delta) | FirstReply::Restored(delta)) => {
+            let body = Body::Replicate { ticket: cx.ticket(), delta: delta.clone(), role, sync: false };
+            cx.send(to, running.partition, body);
         }
-        self.park(ticket, running);
-        Ok(())
+        Some(FirstReply::Recent(message)) => {
+            cx.out.send_level(to, running.partition, LevelBody::RecentReply((**message).clone()))
+        }
+        Some(FirstReply::Wanted(_)) | None => {}
     }
+}
 
-    /// Starts a round of the search for the first reply. The fallback nodes of the pre-read are asked with the owners.
-    pub(in crate::node::coordinator) fn recall_reply(
-        &mut self,
-        cx: &mut RequestContext,
-        mut running: Box<InFlightRequest>,
-        mut recall: Box<Recall>,
-    ) -> Result<(), StoreError> {
-        let Some(op_id) = running.request.op_id else { return self.finish_recall(cx, running, *recall) };
-        let (me, partition, ticket) = (cx.options.me, running.partition, self.ticket());
-        if recall.asked == Asked::OtherMembers {
-            let others: Vec<NodeId> = self.other_members(cx, partition, &recall).collect();
-            recall.awaited.extend(others);
-        } else {
-            // The first attempt of a plain `SET` seldom stores a reply, and its retry must not wait for an unresponsive
-            // owner.
-            let owners = cx.view.owners(partition).filter(|_| !running.has_one_possible_reply());
-            let nodes = owners.chain(recall.witnesses.iter());
-            recall.awaited.extend(nodes.filter(|node| *node != me && cx.view.is_up(*node)));
-        }
-        match recall.keeping {
-            Keeping::Row | Keeping::RowOfVersion7 => self.ask_for_row(cx, ticket, &running, &mut recall)?,
-            Keeping::Memory => self.ask_memories(cx, ticket, partition, op_id, &mut recall),
-        }
-        running.asked_us = cx.now.mono_us;
-        running.wake_us = cx.now.mono_us + running.remaining_us(cx) / 2;
-        self.continue_recall(cx, ticket, running, recall)
+/// Starts a round of the search for the first reply. The fallback nodes of the pre-read are asked with the owners.
+pub(in crate::node::coordinator) fn recall_reply(
+    cx: &mut RequestContext,
+    mut running: Box<InFlightRequest>,
+    mut recall: Box<Recall>,
+) -> Step {
+    let Some(op_id) = running.request.op_id else { return finish_recall(cx, running, *recall) };
+    let (me, partition, ticket) = (cx.options.me, running.partition, cx.ticket());
+    if recall.asked == Asked::OtherMembers {
+        let others: Vec<NodeId> = other_members(cx, partition, &recall).collect();
+        recall.awaited.extend(others);
+    } else {
+        // The first attempt of a plain `SET` seldom stores a reply, and its retry must not wait for an unresponsive
+        // owner.
+        let owners = cx.view.owners(partition).filter(|_| !running.has_one_possible_reply());
+        let nodes = owners.chain(recall.witnesses.iter());
+        recall.awaited.extend(nodes.filter(|node| *node != me && cx.view.is_up(*node)));
     }
-
-    /// Returns the responsive members that the first round has not asked.
-    fn other_members(
-        &self,
-        cx: &RequestContext,
-        partition: Partition,
-        recall: &Recall,
-    ) -> impl Iterator<Item = NodeId> {
-        let is_unasked = |node: NodeId| node != cx.options.me && !recall.witnesses.contains(node);
-        let answers = |node: NodeId| cx.view.is_up(node) && !self.peers.is_unresponsive(node);
-        cx.view.stand_ins(partition).filter(move |node| is_unasked(*node) && answers(*node))
+    match recall.keeping {
+        Keeping::Row | Keeping::RowOfVersion7 => ask_for_row(cx, ticket, &running, &mut recall)?,
+        Keeping::Memory => ask_memories(cx, ticket, partition, op_id, &mut recall),
     }
+    running.asked_us = cx.now.mono_us;
+    running.wake_us = cx.now.mono_us + running.remaining_us(cx) / 2;
+    continue_recall(cx, ticket, running, recall)
+}
 
-    /// Returns the round that follows one without a result.
-    fn next_round(&self, cx: &RequestContext, running: &InFlightRequest, recall: &Recall) -> Option<(Keeping, Asked)> {
-        let may_ask_others = || {
-            !recall.reconstructed.as_ref().is_some_and(|reply| running.is_exact(reply))
-                && self.other_members(cx, running.partition, recall).next().is_some()
-        };
-        match (recall.keeping, recall.asked) {
-            _ if running.has_one_possible_reply() => None,
-            (Keeping::Row | Keeping::Memory, Asked::Owners) if may_ask_others() => {
-                Some((recall.keeping, Asked::OtherMembers))
-            }
-            (Keeping::Row, Asked::OtherMembers) => Some((Keeping::Row, Asked::OwnersAgain)),
-            (Keeping::Row, _) if recall.fingerprint.is_some() => Some((Keeping::RowOfVersion7, Asked::Owners)),
-            _ => None,
+/// Returns the responsive members that the first round has not asked.
+fn other_members(cx: &RequestContext, partition: Partition, recall: &Recall) -> impl Iterator<Item = NodeId> {
+    let is_unasked = |node: NodeId| node != cx.options.me && !recall.witnesses.contains(node);
+    let answers = |node: NodeId| cx.view.is_up(node) && !cx.peers.is_unresponsive(node);
+    cx.view.stand_ins(partition).filter(move |node| is_unasked(*node) && answers(*node))
+}
+
+/// Returns the round that follows one without a result.
+fn next_round(cx: &RequestContext, running: &InFlightRequest, recall: &Recall) -> Option<(Keeping, Asked)> {
+    let may_ask_others = || {
+        !recall.reconstructed.as_ref().is_some_and(|reply| running.is_exact(reply))
+            && other_members(cx, running.partition, recall).next().is_some()
+    };
+    match (recall.keeping, recall.asked) {
+        _ if running.has_one_possible_reply() => None,
+        (Keeping::Row | Keeping::Memory, Asked::Owners) if may_ask_others() => {
+            Some((recall.keeping, Asked::OtherMembers))
         }
+        (Keeping::Row, Asked::OtherMembers) => Some((Keeping::Row, Asked::OwnersAgain)),
+        (Keeping::Row, _) if recall.fingerprint.is_some() => Some((Keeping::RowOfVersion7, Asked::Owners)),
+        _ => None,
     }
+}
 
-    fn ask_for_row(
-        &mut self,
-        cx: &mut RequestContext,
-        ticket: Ticket,
-        running: &InFlightRequest,
-        recall: &mut Recall,
-    ) -> Result<(), StoreError> {
-        let row = match recall.keeping {
-            Keeping::RowOfVersion7 => ReplyRow::of_version_7(&running.request),
-            _ => ReplyRow::of(&running.request, None, cx.view),
-        };
-        let Some(ReplyRow { key, fingerprint }) = row else { return Ok(()) };
-        recall.fingerprint = fingerprint;
-        let op_id = running.request.op_id.filter(|_| fingerprint.is_some());
-        if let Some(op_id) = op_id {
-            recall.found.add(Replica::recorded_reply(cx.overlay, running.partition, op_id)?);
-        }
-        recall.found.add_hints(&cx.hints.of_key(cx.overlay, running.partition, &key)?);
-        if cx.view.is_owner(running.partition, cx.options.me) {
-            recall.found.add_rows(&cx.replica.read(cx.overlay, &key, &Scope::Text)?);
-        }
-        for node in recall.awaited.iter() {
-            let body = Body::Read { ticket, key: key.clone(), scope: Scope::Text, digest: None, op_id };
-            self.send(cx, node, running.partition, body);
-        }
-        Ok(())
+fn ask_for_row(
+    cx: &mut RequestContext,
+    ticket: Ticket,
+    running: &InFlightRequest,
+    recall: &mut Recall,
+) -> Result<(), StoreError> {
+    let row = match recall.keeping {
+        Keeping::RowOfVersion7 => ReplyRow::of_version_7(&running.request),
+        _ => ReplyRow::of(&running.request, None, cx.view),
+    };
+    let Some(ReplyRow { key, fingerprint }) = row else { return Ok(()) };
+    recall.fingerprint = fingerprint;
+    let op_id = running.request.op_id.filter(|_| fingerprint.is_some());
+    if let Some(op_id) = op_id {
+        recall.found.add(Replica::recorded_reply(cx.overlay, running.partition, op_id)?);
     }
+    recall.found.add_hints(&cx.hints.of_key(cx.overlay, running.partition, &key)?);
+    if cx.view.is_owner(running.partition, cx.options.me) {
+        recall.found.add_rows(&cx.replica.read(cx.overlay, &key, &Scope::Text)?);
+    }
+    for node in recall.awaited.iter() {
+        let body = Body::Read { ticket, key: key.clone(), scope: Scope::Text, digest: None, op_id };
+        cx.send(node, running.partition, body);
+    }
+    Ok(())
+}
 
-    /// Returns the first reply if this node holds it, although its own cluster version keeps none. For example, a node that has
-    /// lost its disk receives writes before it learns that the cluster is finalized.
-    pub(super) fn unexpected_reply(
-        &self,
-        cx: &mut RequestContext,
-        running: &InFlightRequest,
-    ) -> Result<Option<Reply>, StoreError> {
-        let request = &running.request;
-        if cx.view.has(Capability::ExactReplies) || cx.replica.incarnation == Incarnation::SERIAL {
-            return Ok(None);
-        }
+/// Returns the first reply if this node holds it, although its own cluster version keeps none. For example, a node that has
+/// lost its disk receives writes before it learns that the cluster is finalized.
+pub(super) fn unexpected_reply(
+    cx: &mut RequestContext,
+    running: &InFlightRequest,
+) -> Result<Option<Reply>, StoreError> {
+    let request = &running.request;
+    if cx.view.has(Capability::ExactReplies) || cx.replica.incarnation == Incarnation::SERIAL {
+        return Ok(None);
+    }
+    let mut found = NewestReply::default();
+    found.add(request.op_id.and_then(|op_id| cx.replica.recent.replies.get(op_id)));
+    let mut first = found.decode(None);
+    let rows = [ReplyRow::of_version_8(request, None, cx.view), ReplyRow::of_version_7(request)];
+    let is_owner = cx.view.is_owner(running.partition, cx.options.me);
+    for ReplyRow { key, fingerprint } in rows.into_iter().flatten().filter(|_| is_owner) {
         let mut found = NewestReply::default();
-        found.add(request.op_id.and_then(|op_id| cx.replica.recent.replies.get(op_id)));
-        let mut first = found.decode(None);
-        let rows = [ReplyRow::of_version_8(request, None, cx.view), ReplyRow::of_version_7(request)];
-        let is_owner = cx.view.is_owner(running.partition, cx.options.me);
-        for ReplyRow { key, fingerprint } in rows.into_iter().flatten().filter(|_| is_owner) {
-            let mut found = NewestReply::default();
-            found.add_rows(&cx.replica.read(cx.overlay, &key, &Scope::Text)?);
-            if let Some(op_id) = request.op_id.filter(|_| fingerprint.is_some()) {
-                found.add(Replica::recorded_reply(cx.overlay, running.partition, op_id)?);
-            }
-            first = first.or(found.decode(fingerprint));
+        found.add_rows(&cx.replica.read(cx.overlay, &key, &Scope::Text)?);
+        if let Some(op_id) = request.op_id.filter(|_| fingerprint.is_some()) {
+            found.add(Replica::recorded_reply(cx.overlay, running.partition, op_id)?);
         }
-        Ok(first.and_then(|first| first.result.ok()))
+        first = first.or(found.decode(fingerprint));
     }
+    Ok(first.and_then(|first| first.result.ok()))
+}
 
-    fn ask_memories(
-        &mut self,
-        cx: &mut RequestContext,
-        ticket: Ticket,
-        partition: Partition,
-        op_id: OpId,
-        recall: &mut Recall,
-    ) {
-        recall.found.add(cx.replica.recent.replies.get(op_id));
-        for node in recall.awaited.iter() {
-            cx.out.send_level(node, partition, LevelBody::RecentReply(RecentReply::Ask { ticket, op_id }));
+fn ask_memories(cx: &mut RequestContext, ticket: Ticket, partition: Partition, op_id: OpId, recall: &mut Recall) {
+    recall.found.add(cx.replica.recent.replies.get(op_id));
+    for node in recall.awaited.iter() {
+        cx.out.send_level(node, partition, LevelBody::RecentReply(RecentReply::Ask { ticket, op_id }));
+    }
+}
+
+/// Ends the search, unless a node whose answer matters has yet to give it.
+pub(in crate::node::coordinator) fn continue_recall(
+    cx: &mut RequestContext,
+    ticket: Ticket,
+    running: Box<InFlightRequest>,
+    mut recall: Box<Recall>,
+) -> Step {
+    if !recall.awaited.iter().any(|node| recall.found.is_missing() || recall.witnesses.contains(node)) {
+        if let Some(round) = next_round(cx, &running, &recall).filter(|_| recall.found.is_missing()) {
+            (recall.keeping, recall.asked) = round;
+            return recall_reply(cx, running, recall);
         }
+        return finish_recall(cx, running, *recall);
     }
+    Ok(running.wait_in(Stage::Recalling(recall), ticket))
+}
 
-    /// Ends the search, unless a node whose answer matters has yet to give it.
-    pub(in crate::node::coordinator) fn continue_recall(
-        &mut self,
-        cx: &mut RequestContext,
-        ticket: Ticket,
-        mut running: Box<InFlightRequest>,
-        mut recall: Box<Recall>,
-    ) -> Result<(), StoreError> {
-        if !recall.awaited.iter().any(|node| recall.found.is_missing() || recall.witnesses.contains(node)) {
-            if let Some(round) = self.next_round(cx, &running, &recall).filter(|_| recall.found.is_missing()) {
-                (recall.keeping, recall.asked) = round;
-                return self.recall_reply(cx, running, recall);
-            }
-            return self.finish_recall(cx, running, *recall);
-        }
-        running.stage = Stage::Recalling(recall);
-        self.park(ticket, running);
-        Ok(())
+/// Continues after a round whose answers are overdue. The search ends if the round asked the owners, and continues
+/// if it asked the other members.
+pub(in crate::node::coordinator) fn stop_awaiting_recall(
+    cx: &mut RequestContext,
+    ticket: Ticket,
+    running: Box<InFlightRequest>,
+    mut recall: Box<Recall>,
+) -> Step {
+    if recall.asked != Asked::OtherMembers {
+        return finish_recall(cx, running, *recall);
     }
+    recall.awaited = NodeSet::default();
+    continue_recall(cx, ticket, running, recall)
+}
 
-    /// Continues after a round whose answers are overdue. The search ends if the round asked the owners, and continues
-    /// if it asked the other members.
-    pub(in crate::node::coordinator) fn stop_awaiting_recall(
-        &mut self,
-        cx: &mut RequestContext,
-        ticket: Ticket,
-        running: Box<InFlightRequest>,
-        mut recall: Box<Recall>,
-    ) -> Result<(), StoreError> {
-        if recall.asked != Asked::OtherMembers {
-            return self.finish_recall(cx, running, *recall);
-        }
-        recall.awaited = NodeSet::default();
-        self.continue_recall(cx, ticket, running, recall)
-    }
-
-    /// Answers a duplicate with the first attempt's reply, or reports that no reachable node has that reply.
-    pub(in crate::node::coordinator) fn finish_recall(
-        &mut self,
-        cx: &mut RequestContext,
-        mut running: Box<InFlightRequest>,
-        Recall { reconstructed, fingerprint, found, recovered, .. }: Recall,
-    ) -> Result<(), StoreError> {
-        let recorded = found.value().filter(|value| fingerprint.is_some() && value.len() <= CARRIED_BYTES_MAX);
-        let result = match found.decode(fingerprint).map(|first| first.result) {
-            Some(Ok(reply)) => match recovered.zip(recorded) {
-                // The recovery reads the string next, even if this node is down by then. As in a first attempt, the string goes
-                // ahead of the pop and only the pop is awaited, because a full disk refuses the string.
-                Some((payload, value)) => {
-                    if let Some(row) = ReplyRow::of(&running.request, None, cx.view)
-                        && !running.has_expired(cx)
-                    {
-                        let delta = reply_delta(cx, &running, &row.key, value)?;
-                        let owner = cx.view.is_owner(running.partition, cx.options.me);
-                        if self.store_locally(cx, &running, &delta, owner)? {
-                            running.first_reply = Some(FirstReply::Restored(Arc::new(delta)));
-                            self.send_reply_to_holders(cx, &running);
-                            return self.replicate(cx, running, payload, reply, ROUNDS_MAX);
-                        }
+/// Answers a duplicate with the first attempt's reply, or reports that no reachable node has that reply.
+pub(in crate::node::coordinator) fn finish_recall(
+    cx: &mut RequestContext,
+    mut running: Box<InFlightRequest>,
+    Recall { reconstructed, fingerprint, found, recovered, .. }: Recall,
+) -> Step {
+    let recorded = found.value().filter(|value| fingerprint.is_some() && value.len() <= CARRIED_BYTES_MAX);
+    let result = match found.decode(fingerprint).map(|first| first.result) {
+        Some(Ok(reply)) => match recovered.zip(recorded) {
+            // The recovery reads the string next, even if this node is down by then. As in a first attempt, the string goes
+            // ahead of the pop and only the pop is awaited, because a full disk refuses the string.
+            Some((payload, value)) => {
+                if let Some(row) = ReplyRow::of(&running.request, None, cx.view)
+                    && !running.has_expired(cx)
+                {
+                    let delta = reply_delta(cx, &running, &row.key, value)?;
+                    let owner = cx.view.is_owner(running.partition, cx.options.me);
+                    if store_locally(cx, &running, &delta, owner)? {
+                        running.first_reply = Some(FirstReply::Restored(Arc::new(delta)));
+                        send_reply_to_holders(cx, &running);
+                        return Ok(Next::Replicate(running, payload, reply, ROUNDS_MAX));
                     }
-                    Err(reply_lost())
                 }
-                None => Ok(reply),
-            },
-            Some(Err(error)) if error == id_reused() => Err(error),
-            _ => reconstructed.filter(|reply| running.is_exact(reply)).ok_or_else(reply_lost),
-        };
-        self.finish(cx, running, result)
-    }
+                Err(reply_lost())
+            }
+            None => Ok(reply),
+        },
+        Some(Err(error)) if error == id_reused() => Err(error),
+        _ => reconstructed.filter(|reply| running.is_exact(reply)).ok_or_else(reply_lost),
+    };
+    Ok(Next::Finish(running, result))
 }

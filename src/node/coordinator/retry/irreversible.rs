@@ -7,16 +7,17 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use super::Retries;
 use super::attempts::Earlier;
 use crate::data::id::OpId;
 use crate::data::object::Object;
 use crate::data::rerun::Rerun;
+use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::errors::attempt_unknown;
 use crate::node::coordinator::read::level::Breadth;
 use crate::node::coordinator::request::InFlightRequest;
 use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::write::decision::WriteDecision;
-use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::types::needs::Handling;
 
@@ -30,28 +31,7 @@ pub(in crate::node::coordinator) struct Rivals {
     order: VecDeque<OpId>,
 }
 
-impl Coordinator {
-    /// Returns true if a majority write changes a TTL, and `object` has expired since an attempt that an unheard owner may have run.
-    /// That attempt can still bring the entries back, so the reply 0 could be false, and a later expiry row would end their survivors.
-    /// Only the majority side promises that a heal changes none of its keys. Any other side answers from what it has.
-    pub(in crate::node::coordinator) fn has_outlived_its_key(
-        &self,
-        cx: &RequestContext,
-        running: &InFlightRequest,
-        object: &Object,
-    ) -> bool {
-        let may_have_run = (running.earlier == Earlier::Unanswered || running.is_repeated_by_sender())
-            && matches!(running.needs.handling, Handling::SetsExpiry { .. });
-        let Some(op_id) = running.request.op_id.filter(|_| may_have_run) else { return false };
-        let (began_ms, now_ms) = (op_id.wall_ms(), cx.now.wall_ms);
-        let has_expired =
-            object.deadlines().any(|(_, at_ms)| at_ms.is_some_and(|at_ms| began_ms < at_ms && at_ms <= now_ms))
-                || object.register(None, began_ms).is_some() && object.register(None, now_ms).is_none();
-        let responsive = cx.view.owners(running.partition).filter(|owner| self.hears(cx, *owner)).count();
-        let is_majority_side = running.writes_to_majority(cx) && 2 * responsive > cx.view.owner_count();
-        has_expired && is_majority_side && !running.unheard_owners(cx).is_empty()
-    }
-
+impl Retries {
     /// Records that this node is answering the pre-read of another coordinator's write.
     pub(crate) fn note_rival(&mut self, op_id: OpId, now_us: u64) {
         let Rivals { asked_us, order } = &mut self.rivals;
@@ -89,7 +69,7 @@ impl Coordinator {
         if writes && running.operation().is_pop() {
             match cx.view.coordinators(running.partition).position(|owner| owner == cx.options.me) {
                 None if is_first => {
-                    return WriteDecision::Refuse(self.unavailable(cx, running.partition, 1, &Default::default()));
+                    return WriteDecision::Refuse(cx.unavailable(running.partition, 1, &Default::default()));
                 }
                 None => return WriteDecision::Refuse(attempt_unknown()),
                 // An owner that is cut off must not take an element and then fail, while the first owner leaves no notes yet.
@@ -107,10 +87,30 @@ impl Coordinator {
             WriteDecision::Refuse(attempt_unknown())
         } else if unheard.is_empty() && running.confirmed.is_none() {
             decision
-        } else if running.breadth != Breadth::AllOwners && unheard.into_iter().all(|owner| self.hears(cx, owner)) {
+        } else if running.breadth != Breadth::AllOwners && unheard.into_iter().all(|owner| cx.hears(owner)) {
             WriteDecision::Restart(Restart::Widen(Breadth::AllOwners))
         } else {
             WriteDecision::Refuse(attempt_unknown())
         }
     }
+}
+
+/// Returns true if a majority write changes a TTL, and `object` has expired since an attempt that an unheard owner may have run.
+/// That attempt can still bring the entries back, so the reply 0 could be false, and a later expiry row would end their survivors.
+/// Only the majority side promises that a heal changes none of its keys. Any other side answers from what it has.
+pub(in crate::node::coordinator) fn has_outlived_its_key(
+    cx: &RequestContext,
+    running: &InFlightRequest,
+    object: &Object,
+) -> bool {
+    let may_have_run = (running.earlier == Earlier::Unanswered || running.is_repeated_by_sender())
+        && matches!(running.needs.handling, Handling::SetsExpiry { .. });
+    let Some(op_id) = running.request.op_id.filter(|_| may_have_run) else { return false };
+    let (began_ms, now_ms) = (op_id.wall_ms(), cx.now.wall_ms);
+    let has_expired =
+        object.deadlines().any(|(_, at_ms)| at_ms.is_some_and(|at_ms| began_ms < at_ms && at_ms <= now_ms))
+            || object.register(None, began_ms).is_some() && object.register(None, now_ms).is_none();
+    let responsive = cx.view.owners(running.partition).filter(|owner| cx.hears(*owner)).count();
+    let is_majority_side = running.writes_to_majority(cx) && 2 * responsive > cx.view.owner_count();
+    has_expired && is_majority_side && !running.unheard_owners(cx).is_empty()
 }

@@ -11,5 +11,24 @@ pub(super) mod counter_dedup;
 pub(super) mod duplicate;
 pub(super) mod first_reply;
 pub(super) mod irreversible;
-pub(super) mod unanswered_increments;
+
 mod unseen_pops;
+
+use std::collections::BTreeMap;
+
+use crate::data::id::NodeId;
+
+/// What one shard knows about the attempts of other coordinators.
+#[derive(Default)]
+pub(crate) struct Retries {
+    rivals: irreversible::Rivals,
+    /// Since when removals have left notes on account of each peer that has not been heard since.
+    unheard_since_us: BTreeMap<NodeId, u64>,
+}
+
+impl Retries {
+    #[inline]
+    pub(super) fn note_message(&mut self, node: NodeId) {
+        self.unheard_since_us.remove(&node);
+    }
+}

@@ -1,11 +1,13 @@
 //! Writes the notes of `node::removal_notes`, if a removal may have missed a pop at another owner.
 
+use super::Retries;
+use super::attempts::spread;
 use crate::data::clock::Hlc;
 use crate::data::id::Incarnation;
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
+use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::request::InFlightRequest;
-use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::removal_notes::{ExpiryNote, Removed, add_notes, removals_key};
 use crate::node::replies::expiring_string;
 use crate::node::types::needs::Handling;
@@ -13,7 +15,7 @@ use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::codec;
 
-impl Coordinator {
+impl Retries {
     /// Records the elements that `delta` has removed from `object`, in the reply of a pop and in removal notes.
     #[inline]
     pub(in crate::node::coordinator) fn note_removal(
@@ -46,7 +48,7 @@ impl Coordinator {
         } else {
             return Ok(());
         };
-        self.spread(cx, running, notes)
+        spread(cx, running, notes)
     }
 
     /// Returns true if an owner that the pre-read has missed may coordinate pops, because it precedes this node or is out of
@@ -56,7 +58,7 @@ impl Coordinator {
         for owner in cx.view.owners(running.partition) {
             precedes &= owner != cx.options.me;
             let has_answered = owner == cx.options.me || running.receipt.acks.iter().any(|ack| ack.node == owner);
-            if !has_answered && (precedes || !self.hears(cx, owner)) {
+            if !has_answered && (precedes || !cx.hears(owner)) {
                 let since_us = *self.unheard_since_us.entry(owner).or_insert(cx.now.mono_us);
                 may_miss |= cx.now.mono_us.saturating_sub(since_us) < window_us;
             }

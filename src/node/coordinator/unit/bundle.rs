@@ -4,22 +4,26 @@
 //! while the writes replicate in one message for each node (`wire::together`). The verdict follows when each write has met its level or failed.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::Units;
 use super::lock::{Part, REPORT_AFTER_US};
 use super::overdue::Overdue;
 use super::trial::{Done, Halt, Ran};
 use crate::data::clock::Hlc;
-use crate::data::id::{Dot, NodeId, Partition};
+use crate::data::id::{Dot, Partition};
 use crate::data::op::{Key, Op, Reply, RequestError, Response};
 use crate::node::coordinator::confirm::confirmation::Confirmation;
-use crate::node::coordinator::node_set::NodeSet;
+use crate::node::coordinator::context::RequestContext;
+use crate::node::coordinator::forwarding::succession::POLL_MS;
+use crate::node::coordinator::next::{Gate, Next, Step};
 use crate::node::coordinator::request::{InFlightRequest, Stage};
-use crate::node::coordinator::succession::POLL_MS;
+use crate::node::coordinator::retry::attempts::spread;
 use crate::node::coordinator::write::build::StoredWrite;
-use crate::node::coordinator::{Coordinator, RequestContext};
+use crate::node::effects::Outgoing;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replies::{expiring_string, until_ms};
 use crate::node::script_pops::{ScriptPop, verdict_key};
@@ -33,8 +37,6 @@ use crate::wire::unit::{Action, LockId};
 
 /// A pop, or a script without a fallback level, needs no probe if its owner has replied within this time plus a round trip.
 pub(in crate::node::coordinator) const HEARD_US: u64 = 20_000;
-/// A shard forgets all probes once this many await their bundles. Each of those bundles then takes another round trip.
-const PROBES_MAX: usize = 4_096;
 
 /// The place to which a script's request puts the data that it removes, if it removes any.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -76,29 +78,24 @@ struct Settling {
     has_write_receipt: bool,
 }
 
+/// The steps that follow a bundle's trial.
+pub(in crate::node::coordinator) struct Replication {
+    pub steps: Vec<Next>,
+    /// Set if the messages of those steps must travel as one. It holds the batch's earlier messages meanwhile.
+    pub earlier: Option<Vec<Outgoing>>,
+}
+
 /// The bundles of one shard.
 #[derive(Default)]
-pub(in crate::node::coordinator) struct Bundles {
+pub(super) struct Bundles {
     pub(super) interpreter: Option<Arc<dyn Interpreter>>,
-    /// The end of the command that a trial has just started.
-    pub done: Option<Done>,
+
     /// Each of these has a write in flight, whose deadline is the bundle's.
     settling: BTreeMap<Ticket, Settling>,
     pub(super) overdue: Overdue,
-    /// The time of arrival and the confirmation of each unit's probe.
-    pub probes: BTreeMap<(Partition, u64), (u64, Confirmation)>,
-    /// The time of each owner's latest reply to a unit. Other messages do not show that the owner receives any.
-    answered_us: BTreeMap<NodeId, u64>,
 }
 
 impl Bundles {
-    pub fn note_probe(&mut self, name: (Partition, u64), now_us: u64, confirmation: Confirmation) {
-        if self.probes.len() >= PROBES_MAX {
-            self.probes.clear();
-        }
-        self.probes.entry(name).or_insert((now_us, confirmation));
-    }
-
     pub(super) fn has_settling(&self) -> bool {
         !self.settling.is_empty()
     }
@@ -115,104 +112,54 @@ impl Bundles {
 }
 
 impl InFlightRequest {
+    /// Returns true if the request reads or writes data, and false if it only concerns a key lock or the script cache.
+    pub(in crate::node::coordinator) fn is_command(&self) -> bool {
+        self.unit.action.as_deref().is_none_or(Action::is_command)
+    }
+
+    /// Returns the lock grant under which the request runs, if it belongs to a transaction or script that has begun.
+    pub(in crate::node::coordinator) fn lock_id(&self) -> Option<LockId> {
+        self.unit.action.as_ref()?.lock_id()
+    }
+
     #[inline]
     pub(in crate::node::coordinator) fn bundle(&self) -> Option<&Bundle> {
         if let Action::Bundle(bundle) = self.unit.action.as_deref()? { Some(bundle) } else { None }
     }
 }
 
-impl Coordinator {
+impl Units {
     pub(crate) fn set_interpreter(&mut self, interpreter: Arc<dyn Interpreter>) {
         self.bundles.interpreter = Some(interpreter);
     }
 
-    /// Forwards a client's request. A bundle is thereby bound to that owner, or declined if the owner may have failed.
-    pub(in crate::node::coordinator) fn forward_first(
-        &mut self,
-        cx: &mut RequestContext,
-        mut running: Box<InFlightRequest>,
-        to: NodeId,
-    ) -> Result<(), StoreError> {
-        if running.bundle().is_some_and(|bundle| bundle.turn == (Turn::Free { probe: None })) {
-            let needs_probe = self.needs_probe(cx, &running, to);
-            if let Some(Action::Bundle(bundle)) = running.unit.action.as_deref_mut() {
-                bundle.turn = Turn::Free { probe: Some(LockId { unit: 0, node: to }) };
-            }
-            if needs_probe && cx.options.planted != InjectedBug::OwnersNotProbed {
-                return self.decline(cx, running, Decline::OwnerUnheard);
-            }
-        }
-        self.forward(cx, running, to, NodeSet::default())
-    }
-
-    /// Returns true if a bundle must wait for a probe, because its owner `to` may have failed unnoticed.
-    fn needs_probe(&self, cx: &RequestContext, running: &InFlightRequest, to: NodeId) -> bool {
-        let age_max_us = if running.has_lower_level() {
-            // A fallback level is meant for faults, so a failure may go unnoticed for at most one more round trip.
-            self.peers.round_trip_us(to)
-        } else if running.takes_zone_vouchers(cx, to) && !self.peers.is_late(to) {
-            // A probe would be a second round trip to another zone.
-            return false;
-        } else {
-            HEARD_US + self.peers.hedge_us([to], [])
-        };
-        let is_heard = self.bundles.answered_us.get(&to).is_some_and(|at_us| at_us + age_max_us >= cx.now.mono_us);
-        !(is_heard && running.bundle().is_some_and(Bundle::is_script))
-    }
-
-    /// Records the reply of the owner `from` to a request that this node has forwarded for a unit.
-    pub(in crate::node::coordinator) fn note_unit_reply(
-        &mut self,
-        cx: &mut RequestContext,
-        from: NodeId,
-        running: &InFlightRequest,
-        reply: &Reply,
-    ) {
-        self.bundles.answered_us.insert(from, cx.now.mono_us);
-        let commands = running.bundle().map(|bundle| bundle.work.commands()).unwrap_or_default();
-        if !commands.is_empty() && matches!(Verdict::of(reply), Some(Verdict::Results(_))) {
-            let reads = commands.iter().filter(|command| command.op.is_read()).count();
-            self.count_commands(cx, running, reads, commands.len() - reads);
+    /// Records the final stamp that a queued transaction's bundle carries.
+    pub(in crate::node::coordinator) fn take_stamp(&mut self, cx: &RequestContext, running: &InFlightRequest) {
+        if let Some(Bundle { turn: Turn::Held { lock_id, stamp: Some(stamp) }, work }) = running.bundle() {
+            work.keys().for_each(|key| self.locks.finalize(cx, key, lock_id.unit, *stamp));
         }
     }
 
-    /// Counts the commands of a bundle as client requests.
-    pub(super) fn count_commands(
-        &mut self,
-        cx: &mut RequestContext,
-        bundle: &InFlightRequest,
-        reads: usize,
-        writes: usize,
-    ) {
-        let levels = bundle.request.consistency;
-        for (name, level, count) in [("reads_total", levels.read, reads), ("writes_total", levels.write, writes)] {
-            cx.stats.add(name, count as u64);
-            (0..count).for_each(|_| self.level_counts.add_level(level));
-        }
-    }
-
-    /// Runs a bundle, or lets it wait for its confirmation or its keys, after which it begins again.
-    pub(in crate::node::coordinator) fn begin_bundle(
+    /// Returns a bundle if its trial may begin. Otherwise the bundle waits for a key, after which it begins again, or it is declined.
+    pub(in crate::node::coordinator) fn pass_bundle(
         &mut self,
         cx: &mut RequestContext,
         running: Box<InFlightRequest>,
-    ) -> Result<(), StoreError> {
-        let Some(bundle) = running.bundle() else { return Ok(()) };
-        let turn = bundle.turn;
-        if let Turn::Held { lock_id, stamp: Some(stamp) } = turn {
-            bundle.work.keys().for_each(|key| self.units.finalize(cx, key, lock_id.unit, stamp));
-        }
-        let Some(running) = self.confirm_bundle(cx, running)? else { return Ok(()) };
+    ) -> Result<Gate, StoreError> {
+        let is_free = running.bundle().is_some_and(|bundle| matches!(bundle.turn, Turn::Free { .. }));
         let is_confirmed = matches!(running.confirmation, Confirmation::Given(_));
-        if matches!(turn, Turn::Free { .. }) && (!is_confirmed || self.units.lacks_room) {
-            return self.decline(cx, running, Decline::NotNow);
+        if is_free && (!is_confirmed || cx.lacks_room) {
+            return Ok(Break(running.decline(Decline::NotNow)));
         }
         // The driver sends the commands of a declined bundle one by one, so a queued transaction must first get its keys.
-        let Some(running) = self.pass_bundle_keys(cx, running)? else { return Ok(()) };
+        let running = match self.pass_bundle_keys(cx, running)? {
+            Continue(running) => running,
+            waits => return Ok(waits),
+        };
         if running.cancelled {
-            return self.finish(cx, running, Err(RequestError::given_up()));
+            return Ok(Break(Next::Finish(running, Err(RequestError::given_up()))));
         } else if running.lease.has_ended(cx) {
-            return self.reject_expired(cx, running);
+            return Ok(Break(running.reject_expired(cx)));
         }
         // The driver of a transaction repeats its commands only after the lease or the whole timeout.
         let is_early = cx.now.mono_us.saturating_sub(running.started_us) < running.request.timeout_us / 4;
@@ -222,57 +169,53 @@ impl Coordinator {
             && running.bounded.is_none()
             && cx.replica.shortcuts.allows(Shortcut::UnitCall);
         let Confirmation::Given(confirmed) = &running.confirmation else {
-            return self.decline(cx, running, Decline::NotNow);
+            return Ok(Break(running.decline(Decline::NotNow)));
         };
         self.send_overdue_bundles(cx, &running, confirmed.contexts())?;
-        match if may_run { self.try_bundle(cx, &running)? } else { Err(Halt::Declined(Decline::NotNow)) } {
-            Ok(ran) => self.settle_bundle(cx, running, ran),
-            Err(halt) => self.retry_bundle(cx, running, halt),
-        }
+        Ok(if may_run { Continue(running) } else { Break(running.decline(Decline::NotNow)) })
     }
 
     /// Lets a bundle that was rolled back try again if the cause will pass, and otherwise declines it. A unit that holds keys must
     /// not wait for further ones here, because its driver could not find a deadlock.
-    fn retry_bundle(
+    pub(in crate::node::coordinator) fn retry_bundle(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         halt: Halt,
-    ) -> Result<(), StoreError> {
+    ) -> Next {
         let is_free = running.bundle().is_some_and(|bundle| matches!(bundle.turn, Turn::Free { .. }));
         let may_wait = cx.now.mono_us < running.started_us + REPORT_AFTER_US.min(running.request.timeout_us / 5);
         match halt {
             Halt::Held(key) if is_free => {
                 running.request.key = key;
-                self.wait_for_key(cx, running);
+                self.wait_for_key(cx, running)
             }
-            Halt::Busy if may_wait => self.delay(cx, running, POLL_MS),
+            Halt::Busy if may_wait => running.delay(cx, POLL_MS),
             // The node may have stalled. A script that is slow by itself runs out of time again.
-            Halt::OutOfTime if !std::mem::replace(&mut running.unit.was_out_of_time, true) => {
-                self.delay(cx, running, 1)
-            }
-            Halt::OutOfTime => return self.decline(cx, running, Decline::Unfit),
-            Halt::Held(_) | Halt::Busy => return self.decline(cx, running, Decline::NotNow),
-            Halt::Declined(reason) => return self.decline(cx, running, reason),
+            Halt::OutOfTime if !std::mem::replace(&mut running.unit.was_out_of_time, true) => running.delay(cx, 1),
+            Halt::OutOfTime => running.decline(Decline::Unfit),
+            Halt::Held(_) | Halt::Busy => running.decline(Decline::NotNow),
+            Halt::Declined(reason) => running.decline(reason),
         }
-        Ok(())
     }
 
-    /// Replicates the writes of a bundle that has run, or answers it if it has none.
-    fn settle_bundle(
+    /// Makes a bundle that has run wait for its writes, or answers it if it has none. The caller replicates those writes.
+    pub(in crate::node::coordinator) fn settle_bundle(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         Ran { reply, kept, receipt, writes, last }: Ran,
-    ) -> Result<(), StoreError> {
+    ) -> Result<Replication, StoreError> {
         cx.stats.add("bundles_total", 1);
         if let Some(Bundle { turn: Turn::Held { lock_id, .. }, work }) = running.bundle() {
             let last_uses = work.commands().iter().filter(|command| command.releases);
-            last_uses.for_each(|command| self.units.release(&command.key, *lock_id, cx.now.mono_us));
+            last_uses.for_each(|command| self.locks.release(&command.key, *lock_id, cx.now.mono_us));
         }
         running.receipt = receipt.unwrap_or(running.receipt);
-        let Some((_, first)) = writes.first() else { return self.finish(cx, running, Ok(reply)) };
-        let (partition, records) = (running.partition, records(cx, &running, &writes, kept));
+        let Some((_, first)) = writes.first() else {
+            return Ok(Replication { steps: vec![Next::Finish(running, Ok(reply))], earlier: None });
+        };
+        let records = records(cx, &running, &writes, kept);
         // One write is whole by itself.
         let is_joined = writes.len() + records.len() > 1
             && cx.view.has(Capability::WholeBundles)
@@ -282,14 +225,14 @@ impl Coordinator {
             let record = cx.replica.build_delta(cx.overlay, cx.now, &key, None, false, Hlc(0), |dots| {
                 expiring_string(dots, value, until_ms)
             })?;
-            self.spread(cx, &running, record)?;
+            spread(cx, &running, record)?;
         }
         if writes.iter().all(|(_, write)| write.running.may_reply_to_zone()) {
             first.running.reply_to_zone(cx, &reply);
         }
-        let bundle = self.ticket();
+        let (bundle, mut steps) = (cx.ticket(), Vec::with_capacity(writes.len()));
         if cx.options.planted == InjectedBug::DeferredWritesUnawaited {
-            self.finish(cx, running, Ok(reply))?;
+            steps.push(Next::Finish(running, Ok(reply)));
         } else {
             running.stage = Stage::Settling;
             let (open, sent_us) = (writes.len(), cx.now.mono_us);
@@ -299,33 +242,15 @@ impl Coordinator {
         }
         for (index, mut write) in writes {
             write.running.unit.part = Part::Replicating { bundle, index };
-            self.send_stored(cx, write)?;
+            steps.push(Next::Stored(write));
         }
-        earlier.into_iter().for_each(|earlier| cx.out.send_together(earlier, partition));
-        Ok(())
-    }
-
-    pub(in crate::node::coordinator) fn decline(
-        &mut self,
-        cx: &mut RequestContext,
-        running: Box<InFlightRequest>,
-        reason: Decline,
-    ) -> Result<(), StoreError> {
-        self.finish(cx, running, Ok(Verdict::Declined(reason).to_reply()))
+        Ok(Replication { steps, earlier })
     }
 
     /// Takes the response to one command of a bundle, and answers the bundle after its last write.
-    pub(in crate::node::coordinator) fn finish_part(
-        &mut self,
-        cx: &mut RequestContext,
-        part: Part,
-        response: Response,
-    ) -> Result<(), StoreError> {
-        let Part::Replicating { bundle, index } = part else {
-            self.bundles.done = Some(Done::Answered(response));
-            return Ok(());
-        };
-        let Some(settling) = self.bundles.settling.get_mut(&bundle) else { return Ok(()) };
+    pub(in crate::node::coordinator) fn finish_part(&mut self, part: Part, response: Response) -> Step {
+        let Part::Replicating { bundle, index } = part else { return Ok(Next::Tried(Done::Answered(response))) };
+        let Some(settling) = self.bundles.settling.get_mut(&bundle) else { return Ok(Next::Done) };
         // All writes have one level, so each receipt lists an fsync if the verdict must wait for one (`lane::parked`).
         let is_first = !std::mem::replace(&mut settling.has_write_receipt, true);
         if is_first || response.receipt.strength() < settling.running.receipt.strength() {
@@ -346,9 +271,9 @@ impl Coordinator {
         if settling.open == 0
             && let Some(Settling { running, reply, .. }) = self.bundles.settling.remove(&bundle)
         {
-            return self.finish(cx, running, Ok(reply));
+            return Ok(Next::Finish(running, Ok(reply)));
         }
-        Ok(())
+        Ok(Next::Done)
     }
 }
 

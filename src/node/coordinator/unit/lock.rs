@@ -11,18 +11,19 @@
 //! when it arrived, and any other unit waits until the queue has drained.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow::{Break, Continue};
 
 use super::stamps::StampQueue;
-use super::watch;
+use super::{Units, watch};
 use crate::data::id::{Dot, Partition};
 use crate::data::object::Object;
 use crate::data::op::{Key, Reply, RequestError};
+use crate::node::coordinator::Origin;
 use crate::node::coordinator::confirm::confirmation::Confirmation;
-use crate::node::coordinator::node_set::NodeSet;
+use crate::node::coordinator::context::RequestContext;
+use crate::node::coordinator::next::{Gate, Next, Step};
 use crate::node::coordinator::request::{InFlightRequest, Stage};
-use crate::node::coordinator::{Coordinator, Origin, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::io::RequestTicket;
 use crate::node::replica::garbage::Omit;
 use crate::node::script_cache::{SCRIPT_BYTES_MAX, ScriptCache};
 use crate::storage::StoreError;
@@ -113,7 +114,7 @@ impl UnitRole {
 
 /// One shard's key locks for transactions and scripts, and the script cache that other nodes ask on a miss.
 #[derive(Default)]
-pub(in crate::node::coordinator) struct UnitLocks {
+pub(super) struct UnitLocks {
     /// The keys that a transaction or script has locked or waits for.
     keys: BTreeMap<Key, KeyLock>,
     /// The times at which locks must be examined again.
@@ -123,10 +124,6 @@ pub(in crate::node::coordinator) struct UnitLocks {
     /// The highest stamp that this shard has proposed or learned.
     stamp: u64,
     scripts: ScriptCache,
-    /// The client requests that began in this batch to wait for a transaction or script, here or at another node.
-    began_waiting: Vec<RequestTicket>,
-    /// True while this node's disk is nearly full.
-    pub(in crate::node::coordinator) lacks_room: bool,
 }
 
 #[derive(Default)]
@@ -230,55 +227,6 @@ impl KeyLock {
 }
 
 impl UnitLocks {
-    /// Returns true if no transaction or script holds `key` or waits for it.
-    #[inline]
-    pub(in crate::node::coordinator) fn is_free(&self, key: &Key) -> bool {
-        !self.keys.contains_key(key)
-    }
-
-    pub(in crate::node::coordinator) fn poll_timeout(&self) -> Option<u64> {
-        self.due.first().map(|(at_us, _)| *at_us)
-    }
-
-    /// Returns the keys on which a unit runs or is queued. A unit with a mere reservation asks the first owner again.
-    pub(in crate::node::coordinator) fn keys_in_use(&self) -> impl Iterator<Item = &Key> {
-        let is_used = |lock: &KeyLock| lock.holder.is_some() && !lock.is_reserved() || !lock.queue.is_empty();
-        self.keys.iter().filter(move |(_, lock)| is_used(lock)).map(|(key, _)| key)
-    }
-
-    /// Takes the partition's keys from the units that have held them for `held_us`, so that their further commands fail.
-    pub(in crate::node::coordinator) fn revoke(&mut self, cx: &RequestContext, partition: Partition, held_us: u64) {
-        let (now_us, mut revoked) = (cx.now.mono_us, Vec::new());
-        for (key, lock) in &mut self.keys {
-            let is_old = lock.holder.as_ref().is_some_and(|holder| holder.since_us + held_us <= now_us);
-            if is_old && cx.view.partition_of(&key.bytes) == partition {
-                lock.vacate();
-                revoked.push(key.clone());
-            }
-        }
-        revoked.iter().for_each(|key| self.schedule(key, Some(now_us)));
-    }
-
-    pub(super) fn note_waiting(&mut self, running: &InFlightRequest) {
-        if let Origin::Door { ticket, .. } = running.origin {
-            self.began_waiting.push(ticket);
-        }
-    }
-
-    /// Records that a request will not change its key again, so that a unit may begin.
-    pub(in crate::node::coordinator) fn note_finished(&mut self, running: &mut InFlightRequest, now_us: u64) {
-        let (key, has_started) = (&running.request.key, std::mem::take(&mut running.unit.has_started));
-        if let Some(lock) = self.keys.get_mut(key).filter(|_| has_started) {
-            lock.running = lock.running.saturating_sub(1);
-            // A command that has outlived its lease, as in a stall of this node, does not show that its unit is alive.
-            // Nor does a request that has passed the lock without holding it, like a scan's read.
-            if !lock.is_reserved() && running.lock_id().is_some() && now_us < running.lease.ends_us {
-                lock.active_us = now_us;
-            }
-            self.schedule(key, Some(now_us));
-        }
-    }
-
     /// Sets the time at which the lock of `key` is examined next. Locks change hands only then, and never while another
     /// request is being handled.
     fn schedule(&mut self, key: &Key, at_us: Option<u64>) {
@@ -310,16 +258,6 @@ impl UnitLocks {
 
     fn holder(&mut self, key: &Key, unit: u64) -> Option<&mut Holder> {
         self.keys.get_mut(key)?.holder.as_mut().filter(|holder| holder.unit == unit)
-    }
-
-    /// Returns the confirmation of the lock that `unit` has on `key`.
-    pub(in crate::node::coordinator) fn confirmation(&mut self, key: &Key, unit: u64) -> Option<&mut Confirmation> {
-        Some(&mut self.holder(key, unit)?.confirmation)
-    }
-
-    /// Returns the request with which `unit` waits for `key`.
-    pub(in crate::node::coordinator) fn claimant(&self, key: &Key, unit: u64) -> Option<Ticket> {
-        self.keys.get(key)?.claimants.iter().find(|(_, (its, _))| *its == unit).map(|((_, ticket), _)| *ticket)
     }
 
     /// Returns true if a bundle without locks may use `key` now.
@@ -365,76 +303,157 @@ impl UnitLocks {
     }
 }
 
-impl Coordinator {
-    /// Returns and forgets the client requests that have begun to wait for a transaction or script.
-    pub(crate) fn take_waiting_requests(&mut self) -> Vec<RequestTicket> {
-        std::mem::take(&mut self.units.began_waiting)
+/// The reason for which a transaction or script needs a confirmation.
+pub(in crate::node::coordinator) enum Occasion {
+    /// The unit is going to wait for a key. All units that wait ask at the same time, so that none holds the key for that round trip.
+    Claim,
+    /// The unit has got a key.
+    Grant,
+    /// The unit's bundle follows.
+    Probe,
+}
+
+impl Units {
+    /// Returns true if no transaction or script holds `key` or waits for it.
+    #[inline]
+    pub(in crate::node::coordinator) fn is_free(&self, key: &Key) -> bool {
+        !self.locks.keys.contains_key(key)
     }
 
-    /// Returns the request if no transaction or script blocks it. Otherwise returns `None`: the request was queued for
+    pub(in crate::node::coordinator) fn due_us(&self) -> Option<u64> {
+        self.locks.due.first().map(|(at_us, _)| *at_us)
+    }
+
+    /// Returns the keys on which a unit runs or is queued. A unit with a mere reservation asks the first owner again.
+    pub(in crate::node::coordinator) fn keys_in_use(&self) -> impl Iterator<Item = &Key> {
+        let is_used = |lock: &KeyLock| lock.holder.is_some() && !lock.is_reserved() || !lock.queue.is_empty();
+        self.locks.keys.iter().filter(move |(_, lock)| is_used(lock)).map(|(key, _)| key)
+    }
+
+    /// Takes the partition's keys from the units that have held them for `held_us`, so that their further commands fail.
+    pub(in crate::node::coordinator) fn revoke(&mut self, cx: &RequestContext, partition: Partition, held_us: u64) {
+        let (now_us, mut revoked) = (cx.now.mono_us, Vec::new());
+        for (key, lock) in &mut self.locks.keys {
+            let is_old = lock.holder.as_ref().is_some_and(|holder| holder.since_us + held_us <= now_us);
+            if is_old && cx.view.partition_of(&key.bytes) == partition {
+                lock.vacate();
+                revoked.push(key.clone());
+            }
+        }
+        revoked.iter().for_each(|key| self.locks.schedule(key, Some(now_us)));
+    }
+
+    /// Records that a request will not change its key again, so that a unit may begin.
+    pub(in crate::node::coordinator) fn note_finished(&mut self, running: &mut InFlightRequest, now_us: u64) {
+        let (key, has_started) = (&running.request.key, std::mem::take(&mut running.unit.has_started));
+        if let Some(lock) = self.locks.keys.get_mut(key).filter(|_| has_started) {
+            lock.running = lock.running.saturating_sub(1);
+            // A command that has outlived its lease, as in a stall of this node, does not show that its unit is alive.
+            // Nor does a request that has passed the lock without holding it, like a scan's read.
+            if !lock.is_reserved() && running.lock_id().is_some() && now_us < running.lease.ends_us {
+                lock.active_us = now_us;
+            }
+            self.locks.schedule(key, Some(now_us));
+        }
+    }
+
+    /// Returns the confirmation of the lock under which a request runs.
+    pub(in crate::node::coordinator) fn confirmation_of(&mut self, running: &InFlightRequest) -> Option<Confirmation> {
+        Some(self.locks.holder(&running.request.key, running.lock_id()?.unit)?.confirmation.clone())
+    }
+
+    /// Stores the confirmation of the lock that `running` has just got for `unit`.
+    pub(in crate::node::coordinator) fn keep_confirmation(
+        &mut self,
+        cx: &RequestContext,
+        running: &InFlightRequest,
+        unit: u64,
+        confirmation: Confirmation,
+    ) {
+        let (incarnation, state) = (cx.replica.incarnation, cx.replica.loaded(running.partition));
+        let before = state.map(|state| Dot { incarnation, counter: state.seen.greatest(incarnation).max(state.spent) });
+        if let Some(holder) = self.locks.holder(&running.request.key, unit) {
+            (holder.confirmation, holder.before) = (confirmation, before);
+        }
+    }
+
+    /// Applies `update` to the confirmation with which `unit` holds `key` or waits for it. Returns true if the unit waits.
+    pub(in crate::node::coordinator) fn update_confirmation(
+        &mut self,
+        cx: &mut RequestContext,
+        key: &Key,
+        unit: u64,
+        update: impl Fn(&mut Confirmation),
+    ) -> bool {
+        let Some(lock) = self.locks.keys.get_mut(key) else { return false };
+        lock.holder.iter_mut().filter(|holder| holder.unit == unit).for_each(|holder| update(&mut holder.confirmation));
+        let claimant = lock.claimants.iter().find(|(_, (its, _))| *its == unit);
+        let claimant = claimant.and_then(|((_, ticket), _)| cx.requests.get_mut(ticket));
+        claimant.map(|running| update(&mut running.confirmation)).is_some()
+    }
+
+    /// Tells a unit that it has got its key, after asking for a confirmation if the unit wants one.
+    fn granted(&mut self, running: Box<InFlightRequest>) -> Next {
+        if let (Some(&Action::Lock { unit, .. }), true) = (running.unit.action.as_deref(), running.unit.confirms)
+            && let Some(Holder { confirmation: Confirmation::Unasked, .. }) =
+                self.locks.holder(&running.request.key, unit)
+        {
+            return Next::Confirm(running, unit, Occasion::Grant);
+        }
+        Next::Finish(running, Ok(DONE))
+    }
+
+    /// Returns the request if no transaction or script blocks it. Otherwise the request is queued for
     /// its key, refused because its lock is lost, or answered because it only concerns the lock or the script cache.
     pub(in crate::node::coordinator) fn pass_unit_lock(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
-    ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
+    ) -> Result<Gate, StoreError> {
         if running.unit.has_started || running.unit.part != Part::None {
-            return Ok(Some(running));
+            return Ok(Continue(running));
         }
-        if let Err(error) = self.check_returned(cx, &running) {
-            return self.finish(cx, running, Err(error)).map(|()| None);
-        }
+
         let (key, now_us) = (&running.request.key, cx.now.mono_us);
         let (view, me) = (cx.view, cx.options.me);
         let lost = || lost_lock(view.name_of(me));
         let result = match running.unit.action.as_deref() {
             None | Some(Action::Visit { .. })
-                if !self.units.keys.contains_key(key) || cx.options.planted == InjectedBug::UnitsNotAwaited =>
+                if !self.locks.keys.contains_key(key) || cx.options.planted == InjectedBug::UnitsNotAwaited =>
             {
                 running.unit.has_started = true;
-                return Ok(Some(running));
+                return Ok(Continue(running));
             }
-            // The sender asks the next owner.
-            Some(_) if running.is_forwarded() && self.other_grantor(cx, &running, &NodeSet::default()).is_some() => {
-                Err(RequestError::Overloaded(format!(
-                    "{} grants no locks while its disk is nearly full",
-                    view.name_of(me)
-                )))
-            }
+
             // The holder itself may be waiting for the scan.
             None if matches!(running.origin, Origin::Scan { .. }) => {
-                self.units.keys.entry(key.clone()).and_modify(|lock| lock.running += 1);
+                self.locks.keys.entry(key.clone()).and_modify(|lock| lock.running += 1);
                 running.unit.has_started = true;
-                return Ok(Some(running));
+                return Ok(Continue(running));
             }
             Some(&Action::Lock { unit, claim, .. }) if self.change_claim(cx, &running, unit, claim)? => {
-                self.confirm_lock(cx, &running)?;
-                Ok(DONE)
+                return Ok(Break(self.granted(running)));
             }
             // A unit that does not wait must not make the queue drain.
-            Some(&Action::Lock { wait_us: 0, .. }) if self.units.keys.get(key).is_some_and(KeyLock::is_stamped) => {
+            Some(&Action::Lock { wait_us: 0, .. }) if self.locks.keys.get(key).is_some_and(KeyLock::is_stamped) => {
                 Ok(Reply::Integer(0))
             }
-            Some(&Action::Propose { unit }) if self.units.keys.get(key).is_none_or(KeyLock::takes_proposals) => {
-                Ok(self.propose(&running, unit, now_us))
+            Some(&Action::Propose { unit }) if self.locks.keys.get(key).is_none_or(KeyLock::takes_proposals) => {
+                Ok(self.propose(cx, &running, unit))
             }
             Some(&Action::Stamp { lock_id, stamp }) => {
-                self.units.finalize(cx, key, lock_id.unit, stamp);
+                self.locks.finalize(cx, key, lock_id.unit, stamp);
                 Ok(DONE)
             }
-            Some(Action::Bundle(_)) => return self.begin_bundle(cx, running).map(|()| None),
-            // The units that wait for a busy key ask at the same time, so that none holds it for that round trip.
+            Some(Action::Bundle(_)) => return Ok(Break(Next::Bundle(running))),
             Some(&Action::Lock { unit, .. }) if running.unit.confirms => {
-                running.confirmation = self.ask_contexts(cx, &running, Some(unit))?;
-                self.wait_for_key(cx, running);
-                return Ok(None);
+                return Ok(Break(Next::Confirm(running, unit, Occasion::Claim)));
             }
             None | Some(Action::Begin { .. } | Action::Lock { .. } | Action::Visit { .. } | Action::Propose { .. }) => {
-                self.wait_for_key(cx, running);
-                return Ok(None);
+                return Ok(Break(self.wait_for_key(cx, running)));
             }
             Some(Action::Run(lock_id)) => {
-                let lock = self.units.renew(key, *lock_id, now_us).map(|lock| {
+                let lock = self.locks.renew(key, *lock_id, now_us).map(|lock| {
                     lock.running += 1;
                     lock.holder.iter_mut().for_each(|holder| holder.claim = Claim::Running);
                     lock.holder.as_ref().and_then(|holder| holder.before)
@@ -443,7 +462,7 @@ impl Coordinator {
                 running.unit.before_lock = lock.flatten().filter(|_| !running.confirmation.is_by_zone());
                 if lock.is_some() || cx.options.planted == InjectedBug::LostHoldsUsed {
                     running.unit.has_started = true;
-                    return Ok(Some(running));
+                    return Ok(Continue(running));
                 }
                 Err(lost())
             }
@@ -452,17 +471,14 @@ impl Coordinator {
             Some(Action::Settle { .. }) => {
                 Err(RequestError::Disconnected { node: view.name_of(me).to_string(), mutation: true })
             }
-            Some(&Action::Prepare { unit }) => {
-                self.confirm_probe(cx, &running, unit)?;
-                Ok(DONE)
-            }
+            Some(&Action::Prepare { unit }) => return Ok(Break(Next::Confirm(running, unit, Occasion::Probe))),
             Some(Action::Renew(lock_id)) => {
-                let is_held = self.units.renew(key, *lock_id, now_us).is_some();
-                if is_held || self.units.is_queued(key, lock_id.unit) { Ok(DONE) } else { Err(lost()) }
+                let is_held = self.locks.renew(key, *lock_id, now_us).is_some();
+                if is_held || self.locks.is_queued(key, lock_id.unit) { Ok(DONE) } else { Err(lost()) }
             }
             Some(Action::Blocked { lock_id, by }) => {
-                self.units.schedule(key, Some(now_us));
-                let holder = self.units.renew(key, *lock_id, now_us).and_then(|lock| lock.holder.as_mut());
+                self.locks.schedule(key, Some(now_us));
+                let holder = self.locks.renew(key, *lock_id, now_us).and_then(|lock| lock.holder.as_mut());
                 holder.map(|holder| holder.blocked_by = Some(*by)).map(|()| DONE).ok_or_else(lost)
             }
             Some(Action::Context { node } | Action::Changed { node, .. })
@@ -473,21 +489,20 @@ impl Coordinator {
             Some(Action::Context { .. }) => Ok(watch::context(cx, running.partition)?),
             Some(Action::Changed { since, .. }) => Ok(watch::has_changed(cx, running.partition, key, since)?),
             Some(Action::End(lock_id)) => {
-                self.units.release(key, *lock_id, now_us);
+                self.locks.release(key, *lock_id, now_us);
                 Ok(DONE)
             }
             Some(Action::StoreScript { source, .. }) if source.len() > SCRIPT_BYTES_MAX => {
                 Err(RequestError::ValueTooLarge { size: source.len() as u64, limit: SCRIPT_BYTES_MAX as u64 })
             }
-            Some(Action::StoreScript { id, source }) => Ok(Reply::Bool(self.units.scripts.insert(*id, source))),
-            Some(Action::FetchScript { id }) => Ok(Reply::Value(self.units.scripts.get(id))),
+            Some(Action::StoreScript { id, source }) => Ok(Reply::Bool(self.locks.scripts.insert(*id, source))),
+            Some(Action::FetchScript { id }) => Ok(Reply::Value(self.locks.scripts.get(id))),
             Some(Action::FlushScripts) => {
-                self.units.scripts = ScriptCache::default();
+                self.locks.scripts = ScriptCache::default();
                 Ok(DONE)
             }
         };
-        self.finish(cx, running, result)?;
-        Ok(None)
+        Ok(Break(Next::Finish(running, result)))
     }
 
     /// Changes the claim of a unit that holds the key. Returns false if the unit must wait for the key.
@@ -498,9 +513,9 @@ impl Coordinator {
         unit: u64,
         claim: Claim,
     ) -> Result<bool, StoreError> {
-        let (key, now_us, margin_us) = (&running.request.key, cx.now.mono_us, self.units.expiry_margin_us());
-        self.units.forget_lender(key, unit);
-        let Some(lock) = self.units.renew(key, LockId { unit, node: cx.options.me }, now_us) else { return Ok(false) };
+        let (key, now_us, margin_us) = (&running.request.key, cx.now.mono_us, self.locks.expiry_margin_us());
+        self.locks.forget_lender(key, unit);
+        let Some(lock) = self.locks.renew(key, LockId { unit, node: cx.options.me }, now_us) else { return Ok(false) };
         // A delayed request must not weaken the claim of a unit that has started.
         if lock.holder.as_ref().is_some_and(|holder| holder.claim == Claim::Running) {
             return Ok(true);
@@ -510,27 +525,27 @@ impl Coordinator {
             return Ok(false);
         }
         lock.grant(unit, claim, now_us);
-        self.units.schedule(key, Some(now_us));
+        self.locks.schedule(key, Some(now_us));
         Ok(true)
     }
 
     /// Returns the lock of a request's key, and creates it if needed.
-    fn lock_of(&mut self, running: &InFlightRequest) -> &mut KeyLock {
+    fn lock_of(&mut self, cx: &RequestContext, running: &InFlightRequest) -> &mut KeyLock {
         let key = &running.request.key;
-        self.units.keys.entry(key.clone()).or_insert_with(|| {
-            let whole = self.running.values().map(|other| &**other).chain(self.ack_queue.requests());
-            let same_partition = whole.filter(|other| other.partition == running.partition);
+        self.locks.keys.entry(key.clone()).or_insert_with(|| {
+            let same_partition = cx.requests.iter().filter(|other| other.partition == running.partition);
             let started = same_partition.filter(|other| other.unit.has_started && other.request.key == *key);
-            KeyLock { running: started.count() + self.light_writes.count_for(key), ..KeyLock::default() }
+            KeyLock { running: started.count() + cx.light_writes.count_for(key), ..KeyLock::default() }
         })
     }
 
     /// Queues a transaction for the key of its request, and returns the proposed stamp.
-    fn propose(&mut self, running: &InFlightRequest, unit: u64, now_us: u64) -> Reply {
-        self.units.stamp = self.units.stamp.saturating_add(1);
-        let (stamp, arrival) = (self.units.stamp, self.ticket());
-        self.lock_of(running).queue.propose(unit, stamp, arrival, now_us);
-        self.units.schedule(&running.request.key, Some(now_us));
+    fn propose(&mut self, cx: &mut RequestContext, running: &InFlightRequest, unit: u64) -> Reply {
+        let now_us = cx.now.mono_us;
+        self.locks.stamp = self.locks.stamp.saturating_add(1);
+        let (stamp, arrival) = (self.locks.stamp, cx.ticket());
+        self.lock_of(cx, running).queue.propose(unit, stamp, arrival, now_us);
+        self.locks.schedule(&running.request.key, Some(now_us));
         Reply::Integer(stamp as i64)
     }
 
@@ -539,34 +554,37 @@ impl Coordinator {
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
-    ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
-        let Some(bundle) = running.bundle() else { return Ok(Some(running)) };
+    ) -> Result<Gate, StoreError> {
+        let Some(bundle) = running.bundle() else { return Ok(Continue(running)) };
         let turn = bundle.turn;
         let is_missing = |key: &&Key| match turn {
-            Turn::Free { .. } => !self.units.admits(key, &running),
+            Turn::Free { .. } => !self.locks.admits(key, &running),
             Turn::Held { lock_id, .. } => {
-                let holder = self.units.renew(key, lock_id, cx.now.mono_us).and_then(|lock| lock.holder.as_mut());
+                let holder = self.locks.renew(key, lock_id, cx.now.mono_us).and_then(|lock| lock.holder.as_mut());
                 holder.map(|holder| holder.claim = Claim::Running).is_none()
             }
         };
         let missing = bundle.work.keys().find(is_missing).cloned();
-        let Some(key) = missing else { return Ok(Some(running)) };
+        let Some(key) = missing else { return Ok(Continue(running)) };
         if let Turn::Held { lock_id, .. } = turn
-            && !self.units.is_queued(&key, lock_id.unit)
+            && !self.locks.is_queued(&key, lock_id.unit)
         {
             let error = lost_lock(cx.view.name_of(cx.options.me));
-            return self.finish(cx, running, Err(error)).map(|()| None);
+            return Ok(Break(Next::Finish(running, Err(error))));
         }
         // Any of its keys stands for the bundle.
         running.request.key = key;
-        self.wait_for_key(cx, running);
-        Ok(None)
+        Ok(Break(self.wait_for_key(cx, running)))
     }
 
-    pub(super) fn wait_for_key(&mut self, cx: &mut RequestContext, mut running: Box<InFlightRequest>) {
-        let ticket = self.ticket();
+    pub(in crate::node::coordinator) fn wait_for_key(
+        &mut self,
+        cx: &mut RequestContext,
+        mut running: Box<InFlightRequest>,
+    ) -> Next {
+        let ticket = cx.ticket();
         running.unit.arrival.get_or_insert(ticket);
-        let (lock, key) = (self.lock_of(&running), &running.request.key);
+        let (lock, key) = (self.lock_of(cx, &running), &running.request.key);
         let (now_us, mut place_us) = (cx.now.mono_us, running.deadline_us);
         let action = running.unit.action.as_deref();
         if let Some(&Action::Lock { unit, claim, waited_us, .. }) = action {
@@ -577,8 +595,8 @@ impl Coordinator {
         } else {
             lock.waiting.insert((place_us, ticket));
         }
-        self.units.schedule(key, Some(now_us));
-        self.units.note_waiting(&running);
+        self.locks.schedule(key, Some(now_us));
+        cx.requests.note_waiting(&running);
         let report_us = REPORT_AFTER_US.min(running.remaining_us(cx) / 2);
         running.wake_us = match action {
             Some(Action::Lock { wait_us, .. } | Action::Visit { wait_us }) => now_us + report_us.min(*wait_us),
@@ -592,7 +610,7 @@ impl Coordinator {
             _ => running.deadline_us,
         };
         running.stage = Stage::AwaitingUnit { place_us };
-        self.park(ticket, running);
+        Next::Wait(ticket, running)
     }
 
     /// Ends the wait of a request for a locked key. `place` is its entry in the lock's queue. The sender
@@ -602,19 +620,19 @@ impl Coordinator {
         cx: &mut RequestContext,
         place: (u64, Ticket),
         running: Box<InFlightRequest>,
-    ) -> Result<(), StoreError> {
-        let (key, now_us, margin_us) = (&running.request.key, cx.now.mono_us, self.units.expiry_margin_us());
-        self.units.schedule(key, Some(now_us));
-        let Some(lock) = self.units.keys.get_mut(key) else { return self.finish(cx, running, Err(waited_too_long())) };
+    ) -> Step {
+        let (key, now_us, margin_us) = (&running.request.key, cx.now.mono_us, self.locks.expiry_margin_us());
+        self.locks.schedule(key, Some(now_us));
+        let Some(lock) = self.locks.keys.get_mut(key) else { return Ok(Next::Finish(running, Err(waited_too_long()))) };
         let is_next = lock.holder.is_none() && lock.queue.is_empty() && lock.running == 0 && lock.next() == Some(place);
         lock.dequeue(place);
         if running.bundle().is_some_and(|bundle| matches!(bundle.turn, Turn::Held { .. })) {
-            return self.decline(cx, running, Decline::Queued);
+            return Ok(running.decline(Decline::Queued));
         }
         // A request that comes again is a new arrival, which a long queue would keep out forever.
         lock.queue.is_closed |= lock.is_stamped();
         let result = match running.unit.action.as_deref() {
-            Some(Action::Bundle(_)) => return self.decline(cx, running, Decline::Queued),
+            Some(Action::Bundle(_)) => return Ok(running.decline(Decline::Queued)),
             Some(Action::Propose { .. }) => Ok(Reply::Bool(false)),
             Some(Action::Visit { .. }) => {
                 lock.running += 1;
@@ -636,46 +654,45 @@ impl Coordinator {
             _ if running.is_forwarded() => Err(still_waiting()),
             _ => Err(waited_too_long()),
         };
-        self.finish(cx, running, result)
+        Ok(Next::Finish(running, result))
     }
 
-    /// Examines the locks that are due: ends the expired ones, and starts the waiting requests that may now run.
-    pub(in crate::node::coordinator) fn advance_unit_locks(
-        &mut self,
-        cx: &mut RequestContext,
-    ) -> Result<(), StoreError> {
-        while let Some((_, key)) = self.units.due.first().filter(|(at_us, _)| *at_us <= cx.now.mono_us).cloned() {
-            self.units.schedule(&key, None);
-            self.advance_unit_lock(cx, &key)?;
-        }
-        Ok(())
+    /// Examines the lock whose check is the earliest, if that check is due.
+    #[inline]
+    pub(in crate::node::coordinator) fn advance_due_lock(&mut self, cx: &mut RequestContext) -> Option<Step> {
+        let (_, key) = self.locks.due.first().filter(|(at_us, _)| *at_us <= cx.now.mono_us).cloned()?;
+        self.locks.schedule(&key, None);
+        Some(self.advance_unit_lock(cx, &key))
     }
 
     /// Ends an expired lock on `key`, starts the next waiting request if possible, and schedules the next check. If
     /// running requests block progress, the next check is scheduled when one of them finishes.
-    fn advance_unit_lock(&mut self, cx: &mut RequestContext, key: &Key) -> Result<(), StoreError> {
+    fn advance_unit_lock(&mut self, cx: &mut RequestContext, key: &Key) -> Step {
         let now_us = cx.now.mono_us;
-        let margin_us = self.units.expiry_margin_us();
-        let Some(lock) = self.units.keys.get_mut(key) else { return Ok(()) };
-        let is_command = |ticket| self.running.get(&ticket).is_some_and(|next| next.is_command());
+        let margin_us = self.locks.expiry_margin_us();
+        let Some(lock) = self.locks.keys.get_mut(key) else { return Ok(Next::Done) };
+        let is_command = |ticket| cx.requests.get(&ticket).is_some_and(|next| next.is_command());
         if let Some(place) = lock.next_past_reservation(is_command) {
             lock.dequeue(place);
             lock.running += 1;
-            self.units.schedule(key, Some(now_us));
-            return self.unpark(place.1).map_or(Ok(()), |next| self.resume(cx, next));
+            self.locks.schedule(key, Some(now_us));
+            return cx.requests.unpark(place.1).map_or(Ok(Next::Done), |next| self.resume(cx, next));
         }
         if let Some((ticket, has_key)) = lock.break_cycle(now_us) {
-            self.units.schedule(key, Some(now_us));
-            return self.unpark(ticket).map_or(Ok(()), |claimant| self.finish(cx, claimant, Ok(Reply::Bool(has_key))));
+            self.locks.schedule(key, Some(now_us));
+            return cx
+                .requests
+                .unpark(ticket)
+                .map_or(Ok(Next::Done), |claimant| Ok(Next::Finish(claimant, Ok(Reply::Bool(has_key)))));
         }
         if lock.holder.is_some() {
             if lock.running > 0 && !lock.is_reserved() {
-                return Ok(());
+                return Ok(Next::Done);
             }
             let ends_us = lock.active_us + if lock.is_wanted() { LOCK_TIMEOUT_US } else { UNCONTESTED_LOCK_TIMEOUT_US };
             if now_us < ends_us {
-                self.units.schedule(key, Some(ends_us));
-                return Ok(());
+                self.locks.schedule(key, Some(ends_us));
+                return Ok(Next::Done);
             }
             lock.vacate();
             cx.stats.add("unit_leases_expired_total", 1);
@@ -686,41 +703,41 @@ impl Coordinator {
         }
         lock.queue.is_closed = false;
         let Some(place @ (_, ticket)) = lock.next() else {
-            self.units.keys.remove(key);
-            return Ok(());
+            self.locks.keys.remove(key);
+            return Ok(Next::Done);
         };
-        let next = self.running.get(&ticket).map(|next| (next.partition, next.unit.action.as_deref()));
-        if let Some((partition, Some(Action::Begin { unit } | Action::Lock { unit, .. }))) = next {
+        let next = cx.requests.get(&ticket).map(|next| (next.partition, next.unit.action.as_deref()));
+        if let Some((partition, Some(&(Action::Begin { unit } | Action::Lock { unit, .. })))) = next {
             if lock.running > 0 {
-                return Ok(());
+                return Ok(Next::Done);
             }
             if let Some(wait_us) = expires_within(cx, partition, key, margin_us)? {
-                self.units.schedule(key, Some(now_us + wait_us));
-                return Ok(());
+                self.locks.schedule(key, Some(now_us + wait_us));
+                return Ok(Next::Done);
             }
-            lock.grant(*unit, lock.claimants.get(&place).map_or(Claim::Firm, |(_, claim)| *claim), now_us);
+            lock.grant(unit, lock.claimants.get(&place).map_or(Claim::Firm, |(_, claim)| *claim), now_us);
         } else if is_command(ticket) {
             lock.running += 1;
         }
         lock.dequeue(place);
-        self.units.schedule(key, Some(now_us));
-        self.unpark(ticket).map_or(Ok(()), |next| self.resume(cx, next))
+        self.locks.schedule(key, Some(now_us));
+        cx.requests.unpark(ticket).map_or(Ok(Next::Done), |next| self.resume(cx, next))
     }
 
     /// Passes a key that no unit holds to a request that precedes all queued transactions, or else to the lowest of those.
-    fn advance_queue(&mut self, cx: &mut RequestContext, key: &Key) -> Result<(), StoreError> {
-        let (now_us, margin_us) = (cx.now.mono_us, self.units.expiry_margin_us());
-        let Some(lock) = self.units.keys.get_mut(key) else { return Ok(()) };
-        let Some(lowest) = lock.queue.lowest() else { return Ok(()) };
+    fn advance_queue(&mut self, cx: &mut RequestContext, key: &Key) -> Step {
+        let (now_us, margin_us) = (cx.now.mono_us, self.locks.expiry_margin_us());
+        let Some(lock) = self.locks.keys.get_mut(key) else { return Ok(Next::Done) };
+        let Some(lowest) = lock.queue.lowest() else { return Ok(Next::Done) };
         let precedes = |(_, ticket): &(u64, Ticket)| {
-            let action = || self.running.get(ticket).and_then(|next| next.unit.action.as_deref());
+            let action = || cx.requests.get(ticket).and_then(|next| next.unit.action.as_deref());
             *ticket < lock.queue.first_arrival() && !matches!(action(), Some(Action::Begin { .. }))
         };
         let (earlier, ends_us) = (lock.waiting.iter().copied().find(precedes), lowest.active_us + LOCK_TIMEOUT_US);
         let (mut next, mut due_us) = (None, now_us);
         if let Some(place) = earlier {
             lock.dequeue(place);
-            lock.running += usize::from(self.running.get(&place.1).is_some_and(|next| next.is_command()));
+            lock.running += usize::from(cx.requests.get(&place.1).is_some_and(|next| next.is_command()));
             next = Some(place.1);
         } else if now_us >= ends_us {
             lock.queue.remove(lowest.unit);
@@ -737,54 +754,33 @@ impl Coordinator {
             (lock.active_us, next) = (lowest.active_us, lowest.bundle);
             cx.stats.add("units_total", 1);
         }
-        self.units.schedule(key, Some(due_us));
-        next.and_then(|ticket| self.unpark(ticket)).map_or(Ok(()), |next| self.resume(cx, next))
-    }
-
-    /// Gives the lock that has just been granted to `running` the confirmation that this request has asked for.
-    fn confirm_lock(&mut self, cx: &mut RequestContext, running: &InFlightRequest) -> Result<(), StoreError> {
-        let (key, action) = (&running.request.key, running.unit.action.as_deref().filter(|_| running.unit.confirms));
-        let Some(&Action::Lock { unit, .. }) = action else { return Ok(()) };
-        if !matches!(self.units.confirmation(key, unit), Some(Confirmation::Unasked)) {
-            return Ok(());
-        }
-        let confirmation = match &running.confirmation {
-            early if early.lasts(cx.now.mono_us) => early.clone(),
-            _ => self.ask_contexts(cx, running, Some(unit))?,
-        };
-        let incarnation = cx.replica.incarnation;
-        let state = cx.replica.loaded(running.partition);
-        let before = state.map(|state| Dot { incarnation, counter: state.seen.greatest(incarnation).max(state.spent) });
-        if let Some(holder) = self.units.holder(key, unit) {
-            (holder.confirmation, holder.before) = (confirmation, before);
-        }
-        Ok(())
+        self.locks.schedule(key, Some(due_us));
+        next.and_then(|ticket| cx.requests.unpark(ticket)).map_or(Ok(Next::Done), |next| self.resume(cx, next))
     }
 
     /// Starts a command that has waited, or tells a unit that it has got the key.
-    fn resume(&mut self, cx: &mut RequestContext, mut next: Box<InFlightRequest>) -> Result<(), StoreError> {
+    fn resume(&mut self, cx: &mut RequestContext, mut next: Box<InFlightRequest>) -> Step {
         next.stage = Stage::Starting;
         if next.bundle().is_some() {
-            return self.begin_bundle(cx, next);
+            return Ok(Next::Bundle(next));
         }
         if let Some(&Action::Propose { unit }) = next.unit.action.as_deref() {
-            let stamp = self.propose(&next, unit, cx.now.mono_us);
-            return self.finish(cx, next, Ok(stamp));
+            let stamp = self.propose(cx, &next, unit);
+            return Ok(Next::Finish(next, Ok(stamp)));
         }
         if !next.is_command() {
             cx.stats.add("units_total", 1);
-            self.confirm_lock(cx, &next)?;
-            return self.finish(cx, next, Ok(DONE));
+            return Ok(self.granted(next));
         }
         next.unit.has_started = true;
         // The client may have retried at another node during the wait.
         next.request.fresh &= next.needs.is_read() || next.is_waited_for(cx);
-        self.begin(cx, next)
+        Ok(Next::Begin(next))
     }
 }
 
 /// The reply to an action that returns nothing.
-const DONE: Reply = Reply::Bool(true);
+pub(in crate::node::coordinator) const DONE: Reply = Reply::Bool(true);
 
 /// Returns the time until `key` expires in the local replica, if that is at most `margin_us`.
 ///

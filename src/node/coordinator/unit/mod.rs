@@ -11,7 +11,24 @@ pub(crate) mod bundle;
 pub(super) mod lock;
 pub(crate) mod lock_set;
 mod overdue;
-mod routing;
+
 mod stamps;
 pub(crate) mod trial;
 pub(crate) mod watch;
+
+use super::request::InFlightRequest;
+
+/// The transactions and scripts that one shard isolates.
+#[derive(Default)]
+pub(crate) struct Units {
+    locks: lock::UnitLocks,
+    bundles: bundle::Bundles,
+}
+
+impl Units {
+    /// Drops all locks, and returns the bundles whose writes are replicating.
+    pub(super) fn stop(&mut self) -> impl Iterator<Item = Box<InFlightRequest>> + use<> {
+        self.locks = Default::default();
+        self.bundles.take_settling()
+    }
+}

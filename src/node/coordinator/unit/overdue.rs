@@ -6,11 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use super::Units;
 use super::bundle::HEARD_US;
 use crate::data::context::Context;
 use crate::data::id::{Dot, NodeId, Partition};
+use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::request::InFlightRequest;
-use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::storage::StoreError;
 use crate::wire::codec;
 use crate::wire::message::{Body, LogRow};
@@ -32,7 +33,7 @@ impl Overdue {
     }
 }
 
-impl Coordinator {
+impl Units {
     /// Sends the log to each of `owners` whose causal context lacks a bundle that has failed or is overdue, unless `running` only reads.
     pub(in crate::node::coordinator) fn send_overdue_bundles<'a>(
         &mut self,
@@ -46,7 +47,7 @@ impl Coordinator {
         }
         for (node, theirs) in owners.filter(|(node, _)| *node != me) {
             // A link needs longer than this to break and return.
-            let since_us = now_us.saturating_sub(HEARD_US + self.peers.hedge_us([node], []));
+            let since_us = now_us.saturating_sub(HEARD_US + cx.peers.hedge_us([node], []));
             let waiting = self.bundles.last_sent_before(partition, since_us);
             let Overdue { failed, sent_us } = &mut self.bundles.overdue;
             let seen = &cx.replica.state(cx.overlay, partition)?.seen;
@@ -60,9 +61,9 @@ impl Coordinator {
             sent_us.insert((partition, node), now_us);
             let entries = log_up_to(cx, partition, theirs.clone(), last)?;
             if !entries.is_empty() {
-                let (ticket, key) = (Some(self.ticket()), running.request.key.clone());
+                let (ticket, key) = (Some(cx.ticket()), running.request.key.clone());
                 let body = Body::Repair { ticket, key, rows: Vec::new(), entries, note: None, sync: false };
-                self.send(cx, node, partition, body);
+                cx.send(node, partition, body);
             }
         }
         Ok(())

@@ -6,14 +6,15 @@
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use super::Units;
 use super::bundle::Destination;
 use super::lock::Part;
 use crate::data::consistency::Receipt;
 use crate::data::id::{Dot, OpId};
 use crate::data::op::{Key, Op, Reply, Request, RequestError, Response};
+use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::request::InFlightRequest;
 use crate::node::coordinator::write::build::StoredWrite;
-use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::savepoint::Savepoint;
 use crate::ring::capability::Capability;
@@ -32,7 +33,7 @@ pub(in crate::node::coordinator) enum Done {
 }
 
 /// A trial that has reached its end.
-pub(super) struct Ran {
+pub(in crate::node::coordinator) struct Ran {
     /// The encoded verdict, which holds if all writes meet their level.
     pub reply: Reply,
     /// The receipt of the commands that have stored nothing, all of which rest on one confirmation.
@@ -71,8 +72,20 @@ const BUSY: Stop = Stop::Halted(Halt::Busy);
 const NOT_NOW: Stop = Stop::Halted(Halt::Declined(Decline::NotNow));
 const UNFIT: Stop = Stop::Halted(Halt::Declined(Decline::Unfit));
 
+/// Takes the commands of a trial through the life of a request.
+pub(in crate::node::coordinator) trait Runner {
+    fn units(&self) -> &Units;
+
+    /// Coordinates one command. Returns `None` if it has begun to wait.
+    fn run_command(
+        &mut self,
+        cx: &mut RequestContext,
+        command: Box<InFlightRequest>,
+    ) -> Result<Option<Done>, StoreError>;
+}
+
 struct Trial<'a> {
-    coordinator: &'a mut Coordinator,
+    runner: &'a mut dyn Runner,
     bundle: &'a InFlightRequest,
     savepoint: Savepoint,
     /// The number of commands so far, and how many of them were reads.
@@ -87,59 +100,57 @@ struct Trial<'a> {
     kept: Option<Bytes>,
 }
 
-impl Coordinator {
-    /// Runs a bundle that has its confirmation and its keys. The caller replicates the writes.
-    pub(super) fn try_bundle(
-        &mut self,
-        cx: &mut RequestContext,
-        running: &InFlightRequest,
-    ) -> Result<Result<Ran, Halt>, StoreError> {
-        let Some(bundle) = running.bundle() else { return Ok(Err(Decline::Unfit.into())) };
-        let (savepoint, sends) = (cx.replica.savepoint(cx.overlay, running.partition)?, cx.out.sends.len());
-        let (keys, receipt, writes) = (SmallVec::new(), None, Vec::new());
-        let mut trial = Trial {
-            coordinator: self,
-            bundle: running,
-            savepoint,
-            commands: 0,
-            reads: 0,
-            keys,
-            receipt,
-            writes,
-            bytes: 0,
-            kept: None,
-        };
-        let reply_max = BYTES_MAX.min(cx.options.message_bytes_max / 2);
-        let reply = trial.run(cx, &bundle.work).and_then(|verdict| verdict.to_reply_within(reply_max).ok_or(UNFIT));
-        let Trial { savepoint, commands, reads, keys, receipt, writes, kept, .. } = trial;
-        debug_assert_eq!(sends, cx.out.sends.len(), "a trial must send no message");
-        match reply {
-            Ok(reply) => {
-                savepoint.keep(cx.overlay);
-                // A script's commands count where it runs, and a transaction's at the node that has received them.
-                if bundle.is_script() || !running.is_forwarded() {
-                    self.count_commands(cx, running, reads, commands - reads);
-                }
-                if bundle.is_script() {
-                    cx.stats.add("deferred_writes_total", writes.len() as u64);
-                }
-                if matches!(bundle.turn, Turn::Free { .. }) {
-                    let unused = bundle.work.keys().filter(|key| !keys.contains(*key)).count();
-                    cx.stats.add("units_total", (keys.len() + unused) as u64);
-                }
-                let incarnation = cx.replica.incarnation;
-                let counter = cx.replica.state(cx.overlay, running.partition)?.seen.greatest(incarnation);
-                Ok(Ok(Ran { reply, receipt, writes, last: Dot { incarnation, counter }, kept }))
+/// Runs a bundle that has its confirmation and its keys. The caller replicates the writes.
+pub(in crate::node::coordinator) fn try_bundle(
+    runner: &mut dyn Runner,
+    cx: &mut RequestContext,
+    running: &InFlightRequest,
+) -> Result<Result<Ran, Halt>, StoreError> {
+    let Some(bundle) = running.bundle() else { return Ok(Err(Decline::Unfit.into())) };
+    let (savepoint, sends) = (cx.replica.savepoint(cx.overlay, running.partition)?, cx.out.sends.len());
+    let (keys, receipt, writes) = (SmallVec::new(), None, Vec::new());
+    let mut trial = Trial {
+        runner,
+        bundle: running,
+        savepoint,
+        commands: 0,
+        reads: 0,
+        keys,
+        receipt,
+        writes,
+        bytes: 0,
+        kept: None,
+    };
+    let reply_max = BYTES_MAX.min(cx.options.message_bytes_max / 2);
+    let reply = trial.run(cx, &bundle.work).and_then(|verdict| verdict.to_reply_within(reply_max).ok_or(UNFIT));
+    let Trial { savepoint, commands, reads, keys, receipt, writes, kept, .. } = trial;
+    debug_assert_eq!(sends, cx.out.sends.len(), "a trial must send no message");
+    match reply {
+        Ok(reply) => {
+            savepoint.keep(cx.overlay);
+            // A script's commands count where it runs, and a transaction's at the node that has received them.
+            if bundle.is_script() || !running.is_forwarded() {
+                running.count_commands(cx, reads, commands - reads);
             }
-            Err(Stop::Halted(reason)) => {
-                let undone = writes.iter().map(|(_, write)| &write.running);
-                undone.clone().for_each(|write| self.leaning.end(write.partition, &write.provisional.dots));
-                cx.replica.roll_back(cx.overlay, savepoint, undone.filter_map(|write| write.request.op_id));
-                cx.stats.add("bundles_rolled_back_total", 1);
-                Ok(Err(reason))
+            if bundle.is_script() {
+                cx.stats.add("deferred_writes_total", writes.len() as u64);
             }
-            Err(Stop::Failed(error)) => Err(error),
+            if matches!(bundle.turn, Turn::Free { .. }) {
+                let unused = bundle.work.keys().filter(|key| !keys.contains(*key)).count();
+                cx.stats.add("units_total", (keys.len() + unused) as u64);
+            }
+            let incarnation = cx.replica.incarnation;
+            let counter = cx.replica.state(cx.overlay, running.partition)?.seen.greatest(incarnation);
+            Ok(Ok(Ran { reply, receipt, writes, last: Dot { incarnation, counter }, kept }))
         }
+        Err(Stop::Halted(reason)) => {
+            let undone = writes.iter().map(|(_, write)| &write.running);
+            undone.clone().for_each(|write| cx.provisional.end(write.partition, &write.provisional.dots));
+            cx.replica.roll_back(cx.overlay, savepoint, undone.filter_map(|write| write.request.op_id));
+            cx.stats.add("bundles_rolled_back_total", 1);
+            Ok(Err(reason))
+        }
+        Err(Stop::Failed(error)) => Err(error),
     }
 }
 
@@ -152,7 +163,7 @@ impl Trial<'_> {
             let results = commands.map(|command| self.run_command(cx, command));
             return results.collect::<Result<_, _>>().map(Verdict::Results);
         };
-        let interpreter = self.coordinator.bundles.interpreter.clone().ok_or(NOT_NOW)?;
+        let interpreter = self.runner.units().bundles.interpreter.clone().ok_or(NOT_NOW)?;
         let (wall_ms, mut stop) = (cx.now.wall_ms, None);
         let output = interpreter.run(call, declared, wall_ms, &mut |key, op, destination| {
             if stop.is_some() {
@@ -192,7 +203,7 @@ impl Trial<'_> {
             return Err(UNFIT);
         }
         // The bundle has already passed the locks of its declared keys, which its own unit may hold.
-        if !self.coordinator.units.admits(&key, self.bundle) && !declared.contains(&key) {
+        if !self.runner.units().locks.admits(&key, self.bundle) && !declared.contains(&key) {
             return Err(Stop::Halted(Halt::Held(key)));
         }
         let op_id = self.bundle.request.op_id.filter(|_| !op.is_read()).map(|id| id.of_command(self.commands));
@@ -231,13 +242,13 @@ impl Trial<'_> {
         }
         if op_id.is_some_and(|op_id| cx.replica.knows_recent(op_id)) {
             return Err(NOT_NOW);
-        } else if self.coordinator.busy.contains_key(&key) {
+        } else if cx.requests.is_locked(&key) {
             return Err(BUSY);
         }
         (self.commands, self.reads) = (index + 1, self.reads + usize::from(op.is_read()));
         if !self.keys.contains(&key) {
             // A transaction that is queued for one key may already have written and released another.
-            let has_queue = |key: &Key| self.coordinator.units.has_queue(key);
+            let has_queue = |key: &Key| self.runner.units().locks.has_queue(key);
             let is_free = bundle.bundle().is_some_and(|bundle| matches!(bundle.turn, Turn::Free { .. }));
             if is_free && self.keys.first().is_some_and(|first| has_queue(first) || has_queue(&key)) {
                 return Err(NOT_NOW);
@@ -264,7 +275,7 @@ impl Trial<'_> {
 
     /// Coordinates one request. Returns `None`, and drops the request, if it has begun to wait.
     fn start(&mut self, cx: &mut RequestContext, request: Request) -> Result<Option<Done>, StoreError> {
-        let (coordinator, bundle) = (&mut *self.coordinator, self.bundle);
+        let bundle = self.bundle;
         let action = Box::new(Action::Run(LockId { unit: 0, node: cx.options.me }));
         let (decoded, arrival) = (Decoded::new(&request.op), (bundle.origin, bundle.partition, cx.now.mono_us));
         let needs = decoded.operation(&request.op).needs();
@@ -279,13 +290,10 @@ impl Trial<'_> {
         (running.unit.part, running.unit.before_lock) = (Part::Tried, Some(self.savepoint.last_dot));
         running.unit.is_sent_once =
             !running.request.remember && bundle.bundle().is_some_and(|bundle| !bundle.may_be_repeated());
-        let first = coordinator.next;
-        match coordinator.admit(cx, &running.request, &running.decoded) {
-            Ok(()) => coordinator.begin(cx, running)?,
-            Err(error) => coordinator.finish(cx, running, Err(error))?,
-        }
-        (first..coordinator.next).for_each(|ticket| drop(coordinator.unpark(ticket)));
-        Ok(coordinator.bundles.done.take())
+        let first = cx.requests.next_ticket();
+        let done = self.runner.run_command(cx, running)?;
+        (first..cx.requests.next_ticket()).for_each(|ticket| drop(cx.requests.unpark(ticket)));
+        Ok(done)
     }
 
     fn take_response(&mut self, cx: &RequestContext, response: Response) -> Result<Response, Stop> {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::data::context::Context;
 use crate::data::id::{Incarnation, Partition};
 use crate::data::op::{Key, Reply};
-use crate::node::coordinator::RequestContext;
+use crate::node::coordinator::context::RequestContext;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::Replica;
 use crate::storage::StoreError;

@@ -13,19 +13,17 @@ use crate::data::object::Object;
 use crate::data::op::{Reply, Request, RequestError};
 use crate::data::path::Component;
 use crate::data::row::{Put, Row};
-use crate::node::coordinator::admit::check_op_id;
-use crate::node::coordinator::confirm::unshared;
+use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::errors::{hints_full, too_many_entries};
+use crate::node::coordinator::life::admit::check_op_id;
+use crate::node::coordinator::next::{Next, Step};
 use crate::node::coordinator::read::finish::with_expiry;
 use crate::node::coordinator::read::level::Breadth;
-use crate::node::coordinator::read::merge;
-use crate::node::coordinator::read::merge::MissedRemovals;
+use crate::node::coordinator::read::merge::{self, MissedRemovals};
 use crate::node::coordinator::request::{ExistingState, InFlightRequest, Payload, ProbeState};
 use crate::node::coordinator::restart::Restart;
-use crate::node::coordinator::retry::attempts::Marker;
-use crate::node::coordinator::unit::lock::Part;
-use crate::node::coordinator::unit::trial::Done;
-use crate::node::coordinator::{Coordinator, ROUNDS_MAX, RequestContext};
+use crate::node::coordinator::retry::attempts::{Marker, marker};
+use crate::node::coordinator::retry::irreversible::has_outlived_its_key;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
 use crate::node::replica::garbage::Omit;
@@ -47,14 +45,26 @@ use crate::wire::message::{RepairRow, Scope};
 /// ends the loop on a hot key. One repeat is too few, because the node may stall during that repeat.
 const REREADS_MAX: u8 = 3;
 
+/// The rows from which a write is planned.
+#[derive(Default)]
+pub(in crate::node::coordinator) struct PreRead {
+    pub object: Object,
+    /// The key's rows of other data types.
+    pub others: Object,
+    /// True if this node owns the key.
+    pub owner: bool,
+    /// The removals that some owner has missed.
+    pub surplus: MissedRemovals,
+}
+
 /// A write that this node has stored, and has sent to no other.
 pub(in crate::node::coordinator) struct StoredWrite {
     pub running: Box<InFlightRequest>,
     pub reply: Reply,
-    change: Change,
+    pub change: Change,
 }
 
-enum Change {
+pub(in crate::node::coordinator) enum Change {
     /// A new delta, and the rows that were read for it.
     New(Delta, Object),
     None(Payload),
@@ -77,480 +87,417 @@ impl StoredWrite {
     }
 }
 
-impl Coordinator {
-    /// Builds the delta of a write, stores it locally and starts replication. `object` holds the rows that were read,
-    /// `others` the key's rows of other types, and `surplus` the removals that some owner has missed. `owner` is true
-    /// if this node owns the key.
-    pub(in crate::node::coordinator) fn mutate(
-        &mut self,
-        cx: &mut RequestContext,
-        mut running: Box<InFlightRequest>,
-        mut object: Object,
-        mut others: Object,
-        owner: bool,
-        mut surplus: MissedRemovals,
-    ) -> Result<(), StoreError> {
-        if running.cancelled {
-            return self.finish(cx, running, Err(RequestError::given_up()));
-        }
-        if running.has_expired(cx) {
-            return self.reject_expired(cx, running);
-        }
-        let marker = match self.marker(cx, &running, &object) {
-            Ok(marker) => marker,
-            Err(error) => return self.finish(cx, running, Err(error)),
+/// Stores a write on this node, unless its `decision` ends or restarts it.
+pub(in crate::node::coordinator) fn store_write(
+    cx: &mut RequestContext,
+    mut running: Box<InFlightRequest>,
+    rows: PreRead,
+    decision: WriteDecision,
+) -> Step {
+    let PreRead { object, others, owner, surplus } = rows;
+    if cx.view.notified().is_on() {
+        let (notified, key, operation) = (cx.view.notified(), &running.request.key, running.operation());
+        running.notices = match &decision {
+            WriteDecision::Replicate(delta, reply) => notices(notified, key, operation, reply, Some(delta)),
+            WriteDecision::Unchanged(reply) | WriteDecision::Confirm(reply) => {
+                notices(notified, key, operation, reply, None)
+            }
+            WriteDecision::Refuse(_) | WriteDecision::WrongType(_) | WriteDecision::Restart(_) => Vec::new(),
         };
-        let mut decision = self.plan_write(cx, &mut running, &object, &mut others, owner, marker)?;
-        if running.needs.has_pre_read() {
-            decision = self.guard_rerun(cx, &running, decision);
+    }
+    match decision {
+        WriteDecision::Refuse(error) => Ok(Next::Finish(running, Err(error))),
+        WriteDecision::WrongType(error) => Ok(running.refuse_type(error)),
+        WriteDecision::Restart(reason) => {
+            cx.provisional.end(running.partition, &std::mem::take(&mut running.provisional.dots));
+            Ok(Next::Restart(running, reason))
         }
-        if running.confirmed.is_some() {
-            decision = unshared::revise(cx, &running, decision, (&mut object, &mut surplus.effects))?;
+        WriteDecision::Unchanged(reply) => {
+            running.receipt.unchanged = true;
+            Ok(Next::Finish(running, Ok(reply)))
         }
-        if cx.view.notified().is_on() {
-            let (notified, key, operation) = (cx.view.notified(), &running.request.key, running.operation());
-            running.notices = match &decision {
-                WriteDecision::Replicate(delta, reply) => notices(notified, key, operation, reply, Some(delta)),
-                WriteDecision::Unchanged(reply) | WriteDecision::Confirm(reply) => {
-                    notices(notified, key, operation, reply, None)
-                }
-                WriteDecision::Refuse(_) | WriteDecision::WrongType(_) | WriteDecision::Restart(_) => Vec::new(),
-            };
-        }
-        match decision {
-            WriteDecision::Refuse(error) => self.finish(cx, running, Err(error)),
-            WriteDecision::WrongType(error) => self.refuse_type(cx, running, error),
-            WriteDecision::Restart(reason) => {
-                self.leaning.end(running.partition, &std::mem::take(&mut running.provisional.dots));
-                self.restart(cx, running, reason)
+        WriteDecision::Confirm(reply) => confirm(cx, running, object, owner, surplus, reply),
+        WriteDecision::Replicate(mut delta, reply) => {
+            // The earlier removals in a confirmed copy's log are only sent along. If they became part of this mutation, each
+            // removal on a busy key would list all the removals before it.
+            let mut surplus = surplus.effects;
+            let repeats_all = running.needs.is_plain_removal() && running.confirmed.is_some();
+            merge::name_superseded(&mut delta, &object, if repeats_all { &[] } else { &surplus });
+            if running.needs.is_plain_removal() {
+                surplus.retain(|effect| repeats_all || !object.rows.contains_key(&effect.path));
+                repeat_missed_removals(&mut delta, surplus);
             }
-            WriteDecision::Unchanged(reply) => {
-                running.receipt.unchanged = true;
-                self.finish(cx, running, Ok(reply))
-            }
-            WriteDecision::Confirm(reply) => self.confirm(cx, running, object, owner, surplus, reply),
-            WriteDecision::Replicate(mut delta, reply) => {
-                // The earlier removals in a confirmed copy's log are only sent along. If they became part of this mutation, each
-                // removal on a busy key would list all the removals before it.
-                let mut surplus = surplus.effects;
-                let repeats_all = running.needs.is_plain_removal() && running.confirmed.is_some();
-                merge::name_superseded(&mut delta, &object, if repeats_all { &[] } else { &surplus });
-                if running.needs.is_plain_removal() {
-                    surplus.retain(|effect| repeats_all || !object.rows.contains_key(&effect.path));
-                    repeat_missed_removals(&mut delta, surplus);
-                }
-                // The owners check the expiry of a write that states its basis, so its reply is not final yet.
-                running.confirmed.take_if(|_| delta.basis.is_some());
-                match check_limits(cx, &delta, &others) {
-                    Ok(()) => self.commit(cx, running, object, owner, delta, reply),
-                    Err(error) => self.finish(cx, running, Err(error)),
-                }
+            // The owners check the expiry of a write that states its basis, so its reply is not final yet.
+            running.confirmed.take_if(|_| delta.basis.is_some());
+            match check_limits(cx, &delta, &others) {
+                Ok(()) => commit(cx, running, object, owner, delta, reply),
+                Err(error) => Ok(Next::Finish(running, Err(error))),
             }
         }
     }
+}
 
-    /// Decides what a write does, and builds its delta. This stores no row and sends no message.
-    #[inline]
-    fn plan_write(
-        &mut self,
-        cx: &mut RequestContext,
-        running: &mut InFlightRequest,
-        object: &Object,
-        others: &mut Object,
-        owner: bool,
-        marker: Option<Marker>,
-    ) -> Result<WriteDecision, StoreError> {
-        let (request, needs) = (&running.request, running.needs);
-        debug_assert!(!needs.is_read(), "a read must not build a delta");
-        let (as_of, wall_ms) = (cx.as_of(running.partition)?, cx.now.wall_ms);
-        let mut with_expiry = with_expiry(object, as_of);
-        if let Some(marker) = marker {
-            marker.anticipate(with_expiry.to_mut());
-        }
-        others.end_by(as_of);
-        let counts_on = owner && cx.replica.holds_its_own(cx.overlay, running.partition)?;
-        let promised = cx.replica.state(cx.overlay, running.partition)?.promised;
-        // Operation IDs below the GC watermark may be forgotten, which matters only for a retry.
-        let aged_ms = if request.fresh { wall_ms } else { wall_ms.max(as_of.floor.wall_ms()) };
-        if let Err(error) = check_op_id(cx.options, request, aged_ms) {
-            return Ok(WriteDecision::Refuse(error));
-        }
-        if self.has_outlived_its_key(cx, running, object) {
-            return Ok(WriteDecision::Refuse(reply_lost()));
-        }
-        // Live entries may be on a later page.
-        let mine = running.paging.next_cursor.is_some() || needs.rows.has_live(&with_expiry, wall_ms);
-        if let Err(error) = needs.check_type(mine || request.mixes, others, wall_ms) {
-            return Ok(WriteDecision::WrongType(error));
-        }
-        let above = object.rows.values().filter_map(Row::stamp).map(|stamp| stamp.hlc).max();
-        let mut above = above.unwrap_or(Hlc(0)).max(running.timestamping.min);
-        // No entry that an `EXPIRE` finds may survive it, whatever the clock of that entry's coordinator has shown.
-        let sets_expiry = matches!(needs.handling, Handling::SetsExpiry { .. });
-        if sets_expiry {
-            above = object.rows.iter().map(|(path, row)| row.latest(path)).fold(above, Hlc::max);
-        }
-        if !owner {
-            // This node's earlier hints may have been handed off, so their timestamps are not among the rows.
-            above = above.max(cx.replica.state(cx.overlay, running.partition)?.newest);
-        }
-        // A newer write arrived during the pre-read. It may be the client's next write, issued after another node
-        // answered this request; a repeated pre-read then finds that node's attempt. The same applies if this node has
-        // promised a GC watermark meanwhile, because the timestamp must be later than the watermark.
-        let overtaken = running.timestamping.start.is_some_and(|began| began <= above.max(promised));
-        if overtaken && running.timestamping.rereads < REREADS_MAX && running.client_may_have_moved_on(cx) {
-            return Ok(WriteDecision::Restart(Restart::NewerWrite(above)));
-        }
-        if sets_expiry && running.paging.truncated {
-            above = above.max(cx.replica.state(cx.overlay, running.partition)?.newest);
-        }
-        let reads_first = needs.placement == Placement::FromPreRead;
-        let mut beside = if owner && !reads_first { self.find_anchor(cx, request, &with_expiry)? } else { None };
-        // The key has a pending TTL but no live entry here. The entries were either deleted or have not arrived yet.
-        let adds = needs.is_relocatable() && !needs.replaces();
-        let adds = owner && adds || reads_first && needs.access == Access::Write;
-        // An entry of a closed generation does not count, because this node may have missed that it is open again.
-        let is_open = |entry: &Entry| !with_expiry.is_closed(entry.life);
-        if adds
-            && !beside.as_ref().is_some_and(is_open)
-            && with_expiry.will_end(wall_ms)
-            && !with_expiry.visible_entries(wall_ms).any(|entry| is_open(&entry))
-        {
-            match &running.probe.state {
-                ProbeState::Local => return Ok(WriteDecision::Restart(Restart::FindAnchor)),
-                ProbeState::Done(gathered) => {
-                    let mut gathered = gathered.clone();
-                    gathered.end_by(as_of);
-                    beside = gathered.last_visible(wall_ms);
-                }
-                ProbeState::Reading(_) => {}
-            }
-        }
-        if running.may_doubt_copy(cx)
-            && !running.probe.doubts_copy
-            && running.confirmed.is_none()
-            && with_expiry.deadlines().any(|(_, at_ms)| at_ms.is_some_and(|at_ms| at_ms <= wall_ms))
-            && beside.is_none()
-            && !with_expiry.is_visible(wall_ms)
-        {
-            return Ok(WriteDecision::Restart(Restart::DoubtExpiry));
-        }
-        // The probe took so long that the client may have retried elsewhere and issued a later write.
-        if (running.probe.for_anchor || running.probe.doubts_copy && running.confirmed.is_none())
-            && request.fresh
-            && !running.is_waited_for(cx)
-        {
-            return Ok(WriteDecision::Restart(Restart::TreatAsRetry));
-        }
-        let found = Found { next: running.paging.next_cursor, ..Found::whole(&request.key, &with_expiry, wall_ms) };
-        let deletes = deletes_key(running.operation(), &with_expiry, wall_ms)
-            || owner && running.empties_expiring_key(cx, &found)?;
-        // An owner that is or was unreachable may have put a TTL on the old value. The new value must not inherit that
-        // TTL. Below a majority, no owner that knows of a TTL need answer before the write is acknowledged.
-        let is_level = owner && !cx.replica.state(cx.overlay, running.partition)?.behind;
-        let knows_all = || is_level && cx.view.owners(running.partition).all(|owner| self.hears(cx, owner));
-        let is_checked =
-            cx.replica.incarnation == Incarnation::SERIAL || running.writes_to_majority(cx) && !running.may_fall_back();
-        let lags = match needs.handling {
-            Handling::Replaces { .. } => !(knows_all() && is_checked),
-            Handling::DeletesAll => running.may_miss_string(cx),
-            _ => false,
-        };
-        let has_tombstone = lags && needs.handling == Handling::DeletesAll;
-        let is_idle = has_tombstone && running.is_idle_deletion(cx, object);
-        let beside_tombstone = if has_tombstone { running.beside_tombstone(cx, object) } else { Vec::new() };
-        let expiry_copy = (needs.handling == Handling::Increments && running.provenance(cx).is_some())
-            .then(|| with_expiry.register(None, wall_ms).and_then(ExpiryCopy::of))
-            .flatten()
-            .filter(|copy| object.expiry(copy.generation).is_none());
-        let pool = (owner && with_expiry.will_end(wall_ms)).then(|| {
-            let probed = if let ProbeState::Done(probed) = &running.probe.state { Some(probed) } else { None };
-            // An owner is often unreachable before the view shows it, and each such outage gets its own pool of TTL
-            // generations.
-            let silence = if knows_all() { 0 } else { self.peers.silences_ended + 1 };
-            GenerationPool::new([cx.replica.incarnation.0, self.view_number, silence], cx.view.version(), probed)
-        });
-        let facts = Facts {
-            key: &request.key,
-            object: &with_expiry,
-            others,
-            beside: beside.as_ref(),
-            joins: None,
-            owner,
-            lags,
-            is_short: running.paging.truncated,
-            next: running.paging.next_cursor,
-            mixes: request.mixes,
-            wall_ms,
-            siblings_max: cx.options.siblings_max,
-            op_id: request.op_id,
-            fresh: request.fresh || cx.options.planted == InjectedBug::RetriesCountedAgain,
-            counts_alone: running.counts_alone(cx),
-            counts_on,
-            planted: cx.options.planted,
-        };
-        let (operation, narrowed) = (running.decoded.operation(&request.op), &running.paging.narrowed);
-        let closures =
-            (deletes && running.provenance(cx).is_some()).then(|| with_expiry.closures(wall_ms, || !knows_all()));
-        let mut planned = Ok(Reply::Bool(false));
-        let make = |mint: &mut DotAllocator| {
-            let mut out = Mutations { pool, ..Mutations::new(mint) };
-            out.list.extend(marker.map(|marker| marker.mutation(out.mint)));
-            if is_idle {
-                out.push(Vec::new());
-            }
-            for effect in &beside_tombstone {
-                out.push(vec![effect.clone()]);
-            }
-            out.list.extend(expiry_copy.map(|copy| copy.mutation(out.mint.dot())));
-            out.list.extend(closures.iter().flatten().map(|closure| closure.mutation(out.mint.dot())));
-            planned = match narrowed {
-                Some(narrowed) => narrowed.plan(&mut out, &facts),
-                None => operation.plan(&mut out, &facts),
-            };
-            if planned.is_ok() && out.list.len() > usize::from(marker.is_some()) { out.list } else { Vec::new() }
-        };
-        // Use the timestamp from the start of the pre-read. Another attempt may have been answered since, and this
-        // write must stay earlier than the client's next one.
-        let (began, op_id, remember) = (running.timestamping.start.take(), request.op_id, request.remember);
-        let mut delta =
-            cx.replica.build_delta_at(cx.overlay, cx.now, began, &request.key, op_id, remember, above, make)?;
-        if let Some(provenance) = running.provenance(cx) {
-            provenance.record(&mut delta.mutations);
-        }
-        if needs.handling == Handling::Increments {
-            running.provisional.tally_before = previous_tally(&delta, object).and_then(|tally| tally.provenance());
-        }
-        // A confirmation shows which writes exist, but not whether their coordinators will still relocate them.
-        let needs_check = |basis: &Basis| {
-            let is_doubtful = |anchor: &Entry| self.leaning.is_doubtful(running.partition, anchor.dot);
-            running.confirmed.is_none()
-                || basis.beside.as_deref().is_some_and(is_doubtful)
-                    && cx.options.planted != InjectedBug::DoubtfulAnchorsTrusted
-        };
-        if let Some(mut basis) = (owner && needs.is_relocatable()).then(|| basis(&facts, &delta)).filter(needs_check) {
-            if let Some(beside) = &mut basis.beside {
-                running.provisional.await_all_owners = matches!(running.probe.state, ProbeState::Done(_))
-                    || self.leaning.was_told(running.partition, beside.dot);
-                // An anchor that is itself provisional proves nothing, so use its own anchor while that one is live.
-                if let Some(first) = self.leaning.first(running.partition, beside)
-                    && cx.replica.held(cx.overlay, &request.key, first, as_of)? == EntryHeld::Stands
-                {
-                    **beside = first.clone();
-                }
-                running.provisional.dots = delta.mutations.iter().map(|mutation| mutation.dot).collect();
-                self.leaning.begin(running.partition, &running.provisional.dots, beside);
-            }
-            delta.basis = Some(basis);
-        }
-        let finds_nothing =
-            || delta.mutations.is_empty() || needs.is_plain_removal() && needs.finds_nothing(&with_expiry, wall_ms);
-        if planned.is_ok() && running.may_read_too_few(cx) && finds_nothing() {
-            return Ok(WriteDecision::Restart(Restart::Widen(Breadth::WriteLevel)));
-        }
-        let needs_fsync = running.request.consistency.durable.is_some()
-            && cx.options.planted != InjectedBug::UnchangedWritesSkipLevel;
-        let situation = Situation {
-            is_first_attempt: running.request.fresh,
-            meets_level: running.receipt.disagreed.is_empty() && !needs_fsync,
-            may_recheck: !needs.has_pre_read() && !running.probe.numeric_recheck,
-        };
-        Ok(WriteDecision::of(planned, delta, situation))
+/// Decides what a write does, and builds its delta. This stores no row and sends no message.
+#[inline]
+pub(in crate::node::coordinator) fn plan_write(
+    cx: &mut RequestContext,
+    running: &mut InFlightRequest,
+    rows: &mut PreRead,
+    marker: Option<Marker>,
+) -> Result<WriteDecision, StoreError> {
+    let (object, others, owner) = (&rows.object, &mut rows.others, rows.owner);
+    let (request, needs) = (&running.request, running.needs);
+    debug_assert!(!needs.is_read(), "a read must not build a delta");
+    let (as_of, wall_ms) = (cx.as_of(running.partition)?, cx.now.wall_ms);
+    let mut with_expiry = with_expiry(object, as_of);
+    if let Some(marker) = marker {
+        marker.anticipate(with_expiry.to_mut());
     }
+    others.end_by(as_of);
+    let counts_on = owner && cx.replica.holds_its_own(cx.overlay, running.partition)?;
+    let promised = cx.replica.state(cx.overlay, running.partition)?.promised;
+    // Operation IDs below the GC watermark may be forgotten, which matters only for a retry.
+    let aged_ms = if request.fresh { wall_ms } else { wall_ms.max(as_of.floor.wall_ms()) };
+    if let Err(error) = check_op_id(cx.options, request, aged_ms) {
+        return Ok(WriteDecision::Refuse(error));
+    }
+    if has_outlived_its_key(cx, running, object) {
+        return Ok(WriteDecision::Refuse(reply_lost()));
+    }
+    // Live entries may be on a later page.
+    let mine = running.paging.next_cursor.is_some() || needs.rows.has_live(&with_expiry, wall_ms);
+    if let Err(error) = needs.check_type(mine || request.mixes, others, wall_ms) {
+        return Ok(WriteDecision::WrongType(error));
+    }
+    let above = object.rows.values().filter_map(Row::stamp).map(|stamp| stamp.hlc).max();
+    let mut above = above.unwrap_or(Hlc(0)).max(running.timestamping.min);
+    // No entry that an `EXPIRE` finds may survive it, whatever the clock of that entry's coordinator has shown.
+    let sets_expiry = matches!(needs.handling, Handling::SetsExpiry { .. });
+    if sets_expiry {
+        above = object.rows.iter().map(|(path, row)| row.latest(path)).fold(above, Hlc::max);
+    }
+    if !owner {
+        // This node's earlier hints may have been handed off, so their timestamps are not among the rows.
+        above = above.max(cx.replica.state(cx.overlay, running.partition)?.newest);
+    }
+    // A newer write arrived during the pre-read. It may be the client's next write, issued after another node
+    // answered this request; a repeated pre-read then finds that node's attempt. The same applies if this node has
+    // promised a GC watermark meanwhile, because the timestamp must be later than the watermark.
+    let overtaken = running.timestamping.start.is_some_and(|began| began <= above.max(promised));
+    if overtaken && running.timestamping.rereads < REREADS_MAX && running.client_may_have_moved_on(cx) {
+        return Ok(WriteDecision::Restart(Restart::NewerWrite(above)));
+    }
+    if sets_expiry && running.paging.truncated {
+        above = above.max(cx.replica.state(cx.overlay, running.partition)?.newest);
+    }
+    let reads_first = needs.placement == Placement::FromPreRead;
+    let mut beside = if owner && !reads_first { find_anchor(cx, request, &with_expiry)? } else { None };
+    // The key has a pending TTL but no live entry here. The entries were either deleted or have not arrived yet.
+    let adds = needs.is_relocatable() && !needs.replaces();
+    let adds = owner && adds || reads_first && needs.access == Access::Write;
+    // An entry of a closed generation does not count, because this node may have missed that it is open again.
+    let is_open = |entry: &Entry| !with_expiry.is_closed(entry.life);
+    if adds
+        && !beside.as_ref().is_some_and(is_open)
+        && with_expiry.will_end(wall_ms)
+        && !with_expiry.visible_entries(wall_ms).any(|entry| is_open(&entry))
+    {
+        match &running.probe.state {
+            ProbeState::Local => return Ok(WriteDecision::Restart(Restart::FindAnchor)),
+            ProbeState::Done(gathered) => {
+                let mut gathered = gathered.clone();
+                gathered.end_by(as_of);
+                beside = gathered.last_visible(wall_ms);
+            }
+            ProbeState::Reading(_) => {}
+        }
+    }
+    if running.may_doubt_copy(cx)
+        && !running.probe.doubts_copy
+        && running.confirmed.is_none()
+        && with_expiry.deadlines().any(|(_, at_ms)| at_ms.is_some_and(|at_ms| at_ms <= wall_ms))
+        && beside.is_none()
+        && !with_expiry.is_visible(wall_ms)
+    {
+        return Ok(WriteDecision::Restart(Restart::DoubtExpiry));
+    }
+    // The probe took so long that the client may have retried elsewhere and issued a later write.
+    if (running.probe.for_anchor || running.probe.doubts_copy && running.confirmed.is_none())
+        && request.fresh
+        && !running.is_waited_for(cx)
+    {
+        return Ok(WriteDecision::Restart(Restart::TreatAsRetry));
+    }
+    let found = Found { next: running.paging.next_cursor, ..Found::whole(&request.key, &with_expiry, wall_ms) };
+    let deletes =
+        deletes_key(running.operation(), &with_expiry, wall_ms) || owner && running.empties_expiring_key(cx, &found)?;
+    // An owner that is or was unreachable may have put a TTL on the old value. The new value must not inherit that
+    // TTL. Below a majority, no owner that knows of a TTL need answer before the write is acknowledged.
+    let is_level = owner && !cx.replica.state(cx.overlay, running.partition)?.behind;
+    let knows_all = || is_level && cx.view.owners(running.partition).all(|owner| cx.hears(owner));
+    let is_checked =
+        cx.replica.incarnation == Incarnation::SERIAL || running.writes_to_majority(cx) && !running.may_fall_back();
+    let lags = match needs.handling {
+        Handling::Replaces { .. } => !(knows_all() && is_checked),
+        Handling::DeletesAll => running.may_miss_string(cx),
+        _ => false,
+    };
+    let has_tombstone = lags && needs.handling == Handling::DeletesAll;
+    let is_idle = has_tombstone && running.is_idle_deletion(cx, object);
+    let beside_tombstone = if has_tombstone { running.beside_tombstone(cx, object) } else { Vec::new() };
+    let expiry_copy = (needs.handling == Handling::Increments && running.provenance(cx).is_some())
+        .then(|| with_expiry.register(None, wall_ms).and_then(ExpiryCopy::of))
+        .flatten()
+        .filter(|copy| object.expiry(copy.generation).is_none());
+    let pool = (owner && with_expiry.will_end(wall_ms)).then(|| {
+        let probed = if let ProbeState::Done(probed) = &running.probe.state { Some(probed) } else { None };
+        // An owner is often unreachable before the view shows it, and each such outage gets its own pool of TTL
+        // generations.
+        let silence = if knows_all() { 0 } else { cx.peers.silences_ended + 1 };
+        GenerationPool::new([cx.replica.incarnation.0, cx.view_number, silence], cx.view.version(), probed)
+    });
+    let facts = Facts {
+        key: &request.key,
+        object: &with_expiry,
+        others,
+        beside: beside.as_ref(),
+        joins: None,
+        owner,
+        lags,
+        is_short: running.paging.truncated,
+        next: running.paging.next_cursor,
+        mixes: request.mixes,
+        wall_ms,
+        siblings_max: cx.options.siblings_max,
+        op_id: request.op_id,
+        fresh: request.fresh || cx.options.planted == InjectedBug::RetriesCountedAgain,
+        counts_alone: running.counts_alone(cx),
+        counts_on,
+        planted: cx.options.planted,
+    };
+    let (operation, narrowed) = (running.decoded.operation(&request.op), &running.paging.narrowed);
+    let closures =
+        (deletes && running.provenance(cx).is_some()).then(|| with_expiry.closures(wall_ms, || !knows_all()));
+    let mut planned = Ok(Reply::Bool(false));
+    let make = |mint: &mut DotAllocator| {
+        let mut out = Mutations { pool, ..Mutations::new(mint) };
+        out.list.extend(marker.map(|marker| marker.mutation(out.mint)));
+        if is_idle {
+            out.push(Vec::new());
+        }
+        for effect in &beside_tombstone {
+            out.push(vec![effect.clone()]);
+        }
+        out.list.extend(expiry_copy.map(|copy| copy.mutation(out.mint.dot())));
+        out.list.extend(closures.iter().flatten().map(|closure| closure.mutation(out.mint.dot())));
+        planned = match narrowed {
+            Some(narrowed) => narrowed.plan(&mut out, &facts),
+            None => operation.plan(&mut out, &facts),
+        };
+        if planned.is_ok() && out.list.len() > usize::from(marker.is_some()) { out.list } else { Vec::new() }
+    };
+    // Use the timestamp from the start of the pre-read. Another attempt may have been answered since, and this
+    // write must stay earlier than the client's next one.
+    let (began, op_id, remember) = (running.timestamping.start.take(), request.op_id, request.remember);
+    let mut delta = cx.replica.build_delta_at(cx.overlay, cx.now, began, &request.key, op_id, remember, above, make)?;
+    if let Some(provenance) = running.provenance(cx) {
+        provenance.record(&mut delta.mutations);
+    }
+    if needs.handling == Handling::Increments {
+        running.provisional.tally_before = previous_tally(&delta, object).and_then(|tally| tally.provenance());
+    }
+    // A confirmation shows which writes exist, but not whether their coordinators will still relocate them.
+    let needs_check = |basis: &Basis| {
+        let is_doubtful = |anchor: &Entry| cx.provisional.is_doubtful(running.partition, anchor.dot);
+        running.confirmed.is_none()
+            || basis.beside.as_deref().is_some_and(is_doubtful)
+                && cx.options.planted != InjectedBug::DoubtfulAnchorsTrusted
+    };
+    if let Some(mut basis) = (owner && needs.is_relocatable()).then(|| basis(&facts, &delta)).filter(needs_check) {
+        if let Some(beside) = &mut basis.beside {
+            running.provisional.await_all_owners = matches!(running.probe.state, ProbeState::Done(_))
+                || cx.provisional.was_told(running.partition, beside.dot);
+            // An anchor that is itself provisional proves nothing, so use its own anchor while that one is live.
+            if let Some(first) = cx.provisional.first(running.partition, beside)
+                && cx.replica.held(cx.overlay, &request.key, first, as_of)? == EntryHeld::Stands
+            {
+                **beside = first.clone();
+            }
+            running.provisional.dots = delta.mutations.iter().map(|mutation| mutation.dot).collect();
+            cx.provisional.begin(running.partition, &running.provisional.dots, beside);
+        }
+        delta.basis = Some(basis);
+    }
+    let finds_nothing =
+        || delta.mutations.is_empty() || needs.is_plain_removal() && needs.finds_nothing(&with_expiry, wall_ms);
+    if planned.is_ok() && running.may_read_too_few(cx) && finds_nothing() {
+        return Ok(WriteDecision::Restart(Restart::Widen(Breadth::WriteLevel)));
+    }
+    let needs_fsync =
+        running.request.consistency.durable.is_some() && cx.options.planted != InjectedBug::UnchangedWritesSkipLevel;
+    let situation = Situation {
+        is_first_attempt: running.request.fresh,
+        meets_level: running.receipt.disagreed.is_empty() && !needs_fsync,
+        may_recheck: !needs.has_pre_read() && !running.probe.numeric_recheck,
+    };
+    Ok(WriteDecision::of(planned, delta, situation))
+}
 
-    /// Replicates the rows on which a write had no effect, before it replies.
-    fn confirm(
-        &mut self,
-        cx: &mut RequestContext,
-        mut running: Box<InFlightRequest>,
-        object: Object,
-        owner: bool,
-        surplus: MissedRemovals,
-        reply: Reply,
-    ) -> Result<(), StoreError> {
-        running.skip_local_apply =
-            owner && is_syncing(cx, running.partition, object.rows.values().flat_map(Row::dots))?;
-        // An earlier attempt may have produced this state on too few replicas, so replicate the state at the write
-        // level. Also record the operation ID: a later attempt in flight must not act on data that arrives after
-        // this reply.
-        let Request { ref key, op_id, remember, .. } = running.request;
-        let surplus = running.removals_to_note(surplus, owner);
-        let marker = self.marker(cx, &running, &object).ok().flatten();
-        let above = object.markers().map(|(_, marker)| marker.stamp.hlc).max().unwrap_or_default();
-        let note = cx.replica.build_delta(cx.overlay, cx.now, key, op_id, remember, above, |mint| {
-            let marker = marker.map(|marker| marker.mutation(mint));
-            // The last, empty mutation records that the operation had no effect. The removals before it only repair
-            // replicas.
-            let surplus = Some(surplus).filter(|surplus| !surplus.is_empty());
-            let effects = surplus.into_iter().chain([Vec::new()]);
-            marker.into_iter().chain(effects.map(|effects| Mutation { dot: mint.dot(), effects })).collect()
-        })?;
-        let Some(payload) = self.existing(cx, &running, object, owner, Some(note))? else {
-            return self.finish(cx, running, Err(hints_full()));
-        };
-        // An owner that was not read may still hold an entry that the others have removed, so its fsync proves nothing.
-        if running.request.consistency.durable.is_some() && running.needs.removes_observed() {
-            running.uncounted = running.unheard_owners(cx);
-        }
-        // A transaction that repeats its commands must know which of them have certainly run before, and which change nothing now.
-        running.receipt.duplicate = !running.request.fresh && running.unit.action.is_none();
-        running.receipt.unchanged |= !running.request.fresh && running.unit.action.is_some();
-        self.send_stored(cx, StoredWrite { running, reply, change: Change::None(payload) })
+/// Replicates the rows on which a write had no effect, before it replies.
+fn confirm(
+    cx: &mut RequestContext,
+    mut running: Box<InFlightRequest>,
+    object: Object,
+    owner: bool,
+    surplus: MissedRemovals,
+    reply: Reply,
+) -> Step {
+    running.skip_local_apply = owner && is_syncing(cx, running.partition, object.rows.values().flat_map(Row::dots))?;
+    // An earlier attempt may have produced this state on too few replicas, so replicate the state at the write
+    // level. Also record the operation ID: a later attempt in flight must not act on data that arrives after
+    // this reply.
+    let Request { ref key, op_id, remember, .. } = running.request;
+    let surplus = running.removals_to_note(surplus, owner);
+    let marker = marker(cx, &running, &object).ok().flatten();
+    let above = object.markers().map(|(_, marker)| marker.stamp.hlc).max().unwrap_or_default();
+    let note = cx.replica.build_delta(cx.overlay, cx.now, key, op_id, remember, above, |mint| {
+        let marker = marker.map(|marker| marker.mutation(mint));
+        // The last, empty mutation records that the operation had no effect. The removals before it only repair
+        // replicas.
+        let surplus = Some(surplus).filter(|surplus| !surplus.is_empty());
+        let effects = surplus.into_iter().chain([Vec::new()]);
+        marker.into_iter().chain(effects.map(|effects| Mutation { dot: mint.dot(), effects })).collect()
+    })?;
+    let Some(payload) = existing(cx, &running, object, owner, Some(note))? else {
+        return Ok(Next::Finish(running, Err(hints_full())));
+    };
+    // An owner that was not read may still hold an entry that the others have removed, so its fsync proves nothing.
+    if running.request.consistency.durable.is_some() && running.needs.removes_observed() {
+        running.uncounted = running.unheard_owners(cx);
     }
+    // A transaction that repeats its commands must know which of them have certainly run before, and which change nothing now.
+    running.receipt.duplicate = !running.request.fresh && running.unit.action.is_none();
+    running.receipt.unchanged |= !running.request.fresh && running.unit.action.is_some();
+    Ok(Next::Stored(StoredWrite { running, reply, change: Change::None(payload) }))
+}
 
-    /// Stores a new delta and replicates it. `object` holds the rows that were read.
-    fn commit(
-        &mut self,
-        cx: &mut RequestContext,
-        running: Box<InFlightRequest>,
-        object: Object,
-        owner: bool,
-        delta: Delta,
-        reply: Reply,
-    ) -> Result<(), StoreError> {
-        if !self.store_locally(cx, &running, &delta, owner)? {
-            return self.finish(cx, running, Err(hints_full()));
-        }
-        self.send_stored(cx, StoredWrite { running, reply, change: Change::New(delta, object) })
+/// Stores a new delta and replicates it. `object` holds the rows that were read.
+fn commit(
+    cx: &mut RequestContext,
+    running: Box<InFlightRequest>,
+    object: Object,
+    owner: bool,
+    delta: Delta,
+    reply: Reply,
+) -> Step {
+    if !store_locally(cx, &running, &delta, owner)? {
+        return Ok(Next::Finish(running, Err(hints_full())));
     }
+    Ok(Next::Stored(StoredWrite { running, reply, change: Change::New(delta, object) }))
+}
 
-    /// Replicates a stored write, unless its bundle may still be rolled back.
-    #[inline]
-    pub(in crate::node::coordinator) fn send_stored(
-        &mut self,
-        cx: &mut RequestContext,
-        write: StoredWrite,
-    ) -> Result<(), StoreError> {
-        if write.running.unit.part == Part::Tried {
-            self.bundles.done = Some(Done::Stored(write));
-            return Ok(());
+/// Stores the rows that have received a write's TTL but have not reached this replica yet, so that the next addition here joins
+/// their generation. This comes after the delta, because storing them may allocate dots.
+#[inline]
+pub(in crate::node::coordinator) fn store_expiring_rows(
+    cx: &mut RequestContext,
+    running: &InFlightRequest,
+    mut object: Object,
+) -> Result<(), StoreError> {
+    if running.needs.handling == (Handling::SetsExpiry { stores_rows: true })
+        && cx.view.is_owner(running.partition, cx.options.me)
+    {
+        let state = cx.replica.state(cx.overlay, running.partition)?;
+        object.rows.retain(|_, row| row.dots().into_iter().any(|dot| !state.seen.contains(dot)));
+        if !is_syncing(cx, running.partition, object.rows.values().flat_map(Row::dots))? {
+            let rows = object.rows.into_iter().map(|(path, row)| RepairRow { path, row }).collect();
+            cx.replica.apply_repair(cx.overlay, cx.now, &running.request.key, rows)?;
         }
-        let StoredWrite { mut running, reply, change } = write;
-        // A write on a confirmed copy is final, so the next unit may begin.
-        if running.confirmed.is_some() {
-            self.units.note_finished(&mut running, cx.now.mono_us);
-        }
-        if running.may_reply_to_zone() && running.unit.part == Part::None {
-            running.reply_to_zone(cx, &reply);
-        }
-        let (delta, mut object) = match change {
-            Change::New(delta, object) => (delta, object),
-            Change::None(payload) => {
-                self.release_key(cx, &mut running)?;
-                return self.replicate(cx, running, payload, reply, 0);
-            }
-        };
-        self.note_removal(cx, &mut running, &delta, &object)?;
-        // Store the rows that received the TTL but have not reached this replica yet, so that the next addition here
-        // joins their generation. This comes after the delta, because storing them may allocate dots.
-        if running.needs.handling == (Handling::SetsExpiry { stores_rows: true })
-            && cx.view.is_owner(running.partition, cx.options.me)
-        {
-            let state = cx.replica.state(cx.overlay, running.partition)?;
-            object.rows.retain(|_, row| row.dots().into_iter().any(|dot| !state.seen.contains(dot)));
-            if !is_syncing(cx, running.partition, object.rows.values().flat_map(Row::dots))? {
-                let rows = object.rows.into_iter().map(|(path, row)| RepairRow { path, row }).collect();
-                cx.replica.apply_repair(cx.overlay, cx.now, &running.request.key, rows)?;
-            }
-        }
-        self.release_key(cx, &mut running)?;
-        // A confirmed write gets no correction rounds. Any write that the owners report is concurrent with it, and
-        // later commands may already depend on it.
-        let rounds = if running.confirmed.is_some() { ROUNDS_MAX } else { 0 };
-        running.counter_reset.applied |= running.confirmed.is_some();
-        self.answer_early(cx, &running, &delta, &reply);
-        self.replicate(cx, running, Payload::Delta(Arc::new(delta)), reply, rounds)
     }
+    Ok(())
+}
 
-    /// Searches all local members and fields of the key for a live entry whose expiry an addition can adopt. Returns
-    /// `None` if there is none, or if none is needed: the key has no pending TTL, or `object` already has a live entry.
-    fn find_anchor(
-        &self,
-        cx: &mut RequestContext,
-        request: &Request,
-        object: &Object,
-    ) -> Result<Option<Entry>, StoreError> {
-        let as_of = cx.as_of(cx.view.partition_of(&request.key.bytes))?;
-        let wall_ms = as_of.wall_ms;
-        if object.deadlines().next().is_none() || object.is_visible(wall_ms) {
-            return Ok(None);
-        }
-        // An expired generation has no live entries, and a generation without a TTL can be joined without an anchor.
-        if !object.will_end(wall_ms) {
-            return Ok(None);
-        }
-        // The first rows usually suffice. If they have all expired, read the rest.
-        for scope in [Scope::Glance, Scope::Everything] {
-            let rows = cx.replica.read_live(cx.overlay, &request.key, &scope, (Omit::Expired, wall_ms))?;
-            let mut object = Object::new(rows);
-            object.end_by(as_of);
-            let entry = object.last_visible(wall_ms);
-            if entry.is_some() || !merge::is_short(&object.rows) {
-                return Ok(entry);
-            }
-        }
-        Ok(None)
+/// Searches all local members and fields of the key for a live entry whose expiry an addition can adopt. Returns
+/// `None` if there is none, or if none is needed: the key has no pending TTL, or `object` already has a live entry.
+fn find_anchor(cx: &mut RequestContext, request: &Request, object: &Object) -> Result<Option<Entry>, StoreError> {
+    let as_of = cx.as_of(cx.view.partition_of(&request.key.bytes))?;
+    let wall_ms = as_of.wall_ms;
+    if object.deadlines().next().is_none() || object.is_visible(wall_ms) {
+        return Ok(None);
     }
+    // An expired generation has no live entries, and a generation without a TTL can be joined without an anchor.
+    if !object.will_end(wall_ms) {
+        return Ok(None);
+    }
+    // The first rows usually suffice. If they have all expired, read the rest.
+    for scope in [Scope::Glance, Scope::Everything] {
+        let rows = cx.replica.read_live(cx.overlay, &request.key, &scope, (Omit::Expired, wall_ms))?;
+        let mut object = Object::new(rows);
+        object.end_by(as_of);
+        let entry = object.last_visible(wall_ms);
+        if entry.is_some() || !merge::is_short(&object.rows) {
+            return Ok(entry);
+        }
+    }
+    Ok(None)
+}
 
-    /// Stores a new delta locally: in the rows if this node owns the key (`owner`), otherwise as a hint for every
-    /// owner. Returns false if the hint store is full.
-    pub(in crate::node::coordinator) fn store_locally(
-        &mut self,
-        cx: &mut RequestContext,
-        running: &InFlightRequest,
-        delta: &Delta,
-        owner: bool,
-    ) -> Result<bool, StoreError> {
-        debug_assert!(
-            cx.replica.loaded(running.partition).is_none_or(|state| {
-                delta.mutations.iter().all(|one| one.dot.counter > state.spent && !state.seen.contains(one.dot))
-            }),
-            "invariant 2: a new mutation must get a dot that was never used"
-        );
-        debug_assert!(
-            owner == cx.view.is_owner(running.partition, cx.options.me),
-            "invariant 6: the layout alone decides whether a write is stored as rows or as a hint"
-        );
-        if owner {
-            cx.replica.apply_delta(cx.overlay, cx.now, delta, true)?;
-            return Ok(true);
-        }
-        // Keep the hint for all owners or for none: a write reported as not applied must never be handed off.
-        let away = cx.view.write_owners(running.partition);
-        if !cx.hints.keep(cx.overlay, running.partition, away, delta, cx.options.hint_bytes_max)? {
-            return Ok(false);
-        }
-        cx.stats.add("stand_in_coordinated_total", 1);
-        cx.replica.reserve_dots(cx.overlay, cx.now, delta)?;
-        Ok(true)
+/// Stores a new delta locally: in the rows if this node owns the key (`owner`), otherwise as a hint for every
+/// owner. Returns false if the hint store is full.
+pub(in crate::node::coordinator) fn store_locally(
+    cx: &mut RequestContext,
+    running: &InFlightRequest,
+    delta: &Delta,
+    owner: bool,
+) -> Result<bool, StoreError> {
+    debug_assert!(
+        cx.replica.loaded(running.partition).is_none_or(|state| {
+            delta.mutations.iter().all(|one| one.dot.counter > state.spent && !state.seen.contains(one.dot))
+        }),
+        "invariant 2: a new mutation must get a dot that was never used"
+    );
+    debug_assert!(
+        owner == cx.view.is_owner(running.partition, cx.options.me),
+        "invariant 6: the layout alone decides whether a write is stored as rows or as a hint"
+    );
+    if owner {
+        cx.replica.apply_delta(cx.overlay, cx.now, delta, true)?;
+        return Ok(true);
     }
+    // Keep the hint for all owners or for none: a write reported as not applied must never be handed off.
+    let away = cx.view.write_owners(running.partition);
+    if !cx.hints.keep(cx.overlay, running.partition, away, delta, cx.options.hint_bytes_max)? {
+        return Ok(false);
+    }
+    cx.stats.add("stand_in_coordinated_total", 1);
+    cx.replica.reserve_dots(cx.overlay, cx.now, delta)?;
+    Ok(true)
+}
 
-    /// Builds the payload that replicates the merged rows (`object`), and stores those rows locally if this node owns
-    /// the key (`owner`). `note` is a delta that travels with the rows. Returns `None` if the hint store has no
-    /// capacity for `note`.
-    pub(in crate::node::coordinator) fn existing(
-        &mut self,
-        cx: &mut RequestContext,
-        running: &InFlightRequest,
-        object: Object,
-        owner: bool,
-        note: Option<Delta>,
-    ) -> Result<Option<Payload>, StoreError> {
-        if let Some(note) = &note
-            && !self.store_locally(cx, running, note, owner)?
-        {
-            return Ok(None);
-        }
-        let rows: Vec<RepairRow> = object.rows.into_iter().map(|(path, row)| RepairRow { path, row }).collect();
-        if owner && !running.skip_local_apply {
-            cx.replica.apply_repair(cx.overlay, cx.now, &running.request.key, rows.clone())?;
-        }
-        Ok(Some(match note {
-            // A delta alone can go to a fallback node as it is.
-            Some(note) if rows.is_empty() => Payload::Delta(Arc::new(note)),
-            note => Payload::ExistingState(ExistingState { rows, note, ..ExistingState::default() }),
-        }))
+/// Builds the payload that replicates the merged rows (`object`), and stores those rows locally if this node owns
+/// the key (`owner`). `note` is a delta that travels with the rows. Returns `None` if the hint store has no
+/// capacity for `note`.
+pub(in crate::node::coordinator) fn existing(
+    cx: &mut RequestContext,
+    running: &InFlightRequest,
+    object: Object,
+    owner: bool,
+    note: Option<Delta>,
+) -> Result<Option<Payload>, StoreError> {
+    if let Some(note) = &note
+        && !store_locally(cx, running, note, owner)?
+    {
+        return Ok(None);
     }
+    let rows: Vec<RepairRow> = object.rows.into_iter().map(|(path, row)| RepairRow { path, row }).collect();
+    if owner && !running.skip_local_apply {
+        cx.replica.apply_repair(cx.overlay, cx.now, &running.request.key, rows.clone())?;
+    }
+    Ok(Some(match note {
+        // A delta alone can go to a fallback node as it is.
+        Some(note) if rows.is_empty() => Payload::Delta(Arc::new(note)),
+        note => Payload::ExistingState(ExistingState { rows, note, ..ExistingState::default() }),
+    }))
 }
 
 impl InFlightRequest {

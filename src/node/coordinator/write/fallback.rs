@@ -4,17 +4,22 @@ use std::sync::Arc;
 
 use smallvec::smallvec;
 
-use super::build::is_too_large;
+use super::build::{is_too_large, store_locally};
+use super::later_timestamp::exceed_reports;
 use super::rebuild;
+use super::replicate::{acknowledged, count_acks};
 use crate::data::clock::Hlc;
 use crate::data::consistency::{Ack, Level};
 use crate::data::id::{NodeId, Partition};
 use crate::data::mutation::{Delta, Mutation};
 use crate::data::op::RequestError;
+use crate::node::coordinator::context::RequestContext;
+use crate::node::coordinator::next::Step;
 use crate::node::coordinator::node_set::NodeMap;
 use crate::node::coordinator::quorum::{Quorum, StandIns};
 use crate::node::coordinator::request::{InFlightRequest, Payload, Replicating, Stage};
-use crate::node::coordinator::{Coordinator, RequestContext, ack, write_quorum};
+use crate::node::coordinator::retry::first_reply::send_first_reply;
+use crate::node::coordinator::{ack, write_quorum};
 use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Role, Ticket};
@@ -62,284 +67,289 @@ fn is_uncounted(replicating: &Replicating, node: NodeId) -> bool {
         .is_some_and(|owner| !replicating.quorum.depends_on(owner))
 }
 
-impl Coordinator {
-    /// Returns the delta that a fallback node keeps as a hint for this write. If the write only resends stored rows,
-    /// returns `None` when the quorum needs no hint or no hint can be built from those rows.
-    fn hint_for(
-        &mut self,
-        cx: &mut RequestContext,
-        running: &InFlightRequest,
-        replicating: &Replicating,
-    ) -> Result<Option<Arc<Delta>>, StoreError> {
-        let state = match &replicating.payload {
-            Payload::Delta(delta) => return Ok(Some(delta.clone())),
-            Payload::ExistingState(state) => state,
-        };
-        // Anti-entropy delivers stored state anyway, so the state becomes a hint only if the quorum depends on the
-        // hint.
-        if running.request.consistency.owners_only || replicating.quorum.met(&replicating.acks) {
-            return Ok(None);
-        }
-        let key = &running.request.key;
-        let hint = rebuild::as_hint(key, running.request.op_id, state);
-        let Some(mut hint) = hint.filter(|hint| !is_too_large(hint, cx.options.message_bytes_max)) else {
-            return Ok(None);
-        };
-        // A fallback node files a hint under its last dot, and ignores a second hint with the same last dot. A hint
-        // that contains other operations' dots therefore ends with an empty mutation of its own.
-        if hint.op_id.is_none() && !hint.mutations.is_empty() {
-            let marker = cx.replica.build_delta(cx.overlay, cx.now, key, None, false, Hlc(0), |dots| {
-                vec![Mutation { dot: dots.dot(), effects: Vec::new() }]
-            })?;
-            hint.made = hint.made.max(marker.made);
-            hint.mutations.extend(marker.mutations.iter().cloned());
-            let (partition, bytes_max) = (running.partition, cx.options.hint_bytes_max);
-            // For the same reason, a coordinator that is a fallback node keeps the whole hint, and not only that mutation.
-            if cx.view.is_owner(partition, cx.options.me) {
-                self.store_locally(cx, running, &marker, true)?;
-            } else if cx.hints.keep(cx.overlay, partition, cx.view.write_owners(partition), &hint, bytes_max)? {
-                cx.replica.reserve_dots(cx.overlay, cx.now, &marker)?;
-            } else {
-                return Ok(None);
-            }
-        }
-        Ok(Some(Arc::new(hint)))
+/// Returns the delta that a fallback node keeps as a hint for this write. If the write only resends stored rows,
+/// returns `None` when the quorum needs no hint or no hint can be built from those rows.
+fn hint_for(
+    cx: &mut RequestContext,
+    running: &InFlightRequest,
+    replicating: &Replicating,
+) -> Result<Option<Arc<Delta>>, StoreError> {
+    let state = match &replicating.payload {
+        Payload::Delta(delta) => return Ok(Some(delta.clone())),
+        Payload::ExistingState(state) => state,
+    };
+    // Anti-entropy delivers stored state anyway, so the state becomes a hint only if the quorum depends on the
+    // hint.
+    if running.request.consistency.owners_only || replicating.quorum.met(&replicating.acks) {
+        return Ok(None);
     }
-
-    /// Checks, before anything is written, that the nodes that are up can satisfy the write level.
-    pub(in crate::node::coordinator) fn check_reachable(
-        &self,
-        cx: &RequestContext,
-        running: &InFlightRequest,
-    ) -> Result<(), RequestError> {
-        let partition = running.partition;
-        let me = cx.options.me;
-        let consistency = &running.request.consistency;
-        let is_there = |owner: NodeId| owner == me || cx.view.is_up(owner);
-        // All owners together satisfy any level, unless the request also asks for zones or fsyncs.
-        let asks_more = consistency.zones > 1 || consistency.durable.is_some();
-        if !asks_more && cx.view.write_owners(partition).all(is_there) {
-            return Ok(());
-        }
-        let quorum = write_quorum(cx, running);
-        let there = cx.view.write_owners(partition).filter(|owner| is_there(*owner));
-        let mut expected_acks: NodeMap<Ack> = there.map(|owner| (owner, ack(cx, owner, None, true))).collect();
-        let counts_stand_ins = !consistency.owners_only || consistency.write == Level::Any;
-        if counts_stand_ins {
-            let stand_ins = fallbacks_for_down_owners(cx, partition, &quorum);
-            expected_acks.extend(stand_ins.into_iter().map(|(owner, node)| (node, ack(cx, node, Some(owner), true))));
-        }
-        if quorum.met(&expected_acks) {
-            Ok(())
+    let key = &running.request.key;
+    let hint = rebuild::as_hint(key, running.request.op_id, state);
+    let Some(mut hint) = hint.filter(|hint| !is_too_large(hint, cx.options.message_bytes_max)) else {
+        return Ok(None);
+    };
+    // A fallback node files a hint under its last dot, and ignores a second hint with the same last dot. A hint
+    // that contains other operations' dots therefore ends with an empty mutation of its own.
+    if hint.op_id.is_none() && !hint.mutations.is_empty() {
+        let marker = cx.replica.build_delta(cx.overlay, cx.now, key, None, false, Hlc(0), |dots| {
+            vec![Mutation { dot: dots.dot(), effects: Vec::new() }]
+        })?;
+        hint.made = hint.made.max(marker.made);
+        hint.mutations.extend(marker.mutations.iter().cloned());
+        let (partition, bytes_max) = (running.partition, cx.options.hint_bytes_max);
+        // For the same reason, a coordinator that is a fallback node keeps the whole hint, and not only that mutation.
+        if cx.view.is_owner(partition, cx.options.me) {
+            store_locally(cx, running, &marker, true)?;
+        } else if cx.hints.keep(cx.overlay, partition, cx.view.write_owners(partition), &hint, bytes_max)? {
+            cx.replica.reserve_dots(cx.overlay, cx.now, &marker)?;
         } else {
-            Err(self.unavailable(cx, partition, quorum.needed(), &expected_acks))
+            return Ok(None);
         }
     }
+    Ok(Some(Arc::new(hint)))
+}
 
-    /// Lists the nodes that may serve as fallback nodes and pass `is_free`, with their zones, in the order in which to
-    /// try them: this node if it is not an owner, then the responsive nodes in preference order, then the late and the
-    /// unresponsive ones. Unless the request `needs_zones`, those get no zone, so that an owner does not prefer them to a
-    /// responsive node in another zone.
-    pub(in crate::node::coordinator) fn fallback_candidates(
-        &self,
-        cx: &RequestContext,
-        partition: Partition,
-        needs_zones: bool,
-        is_free: impl Fn(NodeId) -> bool,
-    ) -> Vec<(NodeId, u16)> {
-        let me = cx.options.me;
-        let free = cx.view.stand_ins(partition).filter(|node| (*node == me || cx.view.is_up(*node)) && is_free(*node));
-        let doubts = |node| [self.peers.is_unresponsive(node), self.peers.is_late(node)];
-        let zone_of = |node| if !needs_zones && doubts(node).contains(&true) { NO_ZONE } else { cx.view.zone_of(node) };
-        let mut free: Vec<(NodeId, u16)> = free.map(|node| (node, zone_of(node))).collect();
-        free.sort_by_key(|(node, _)| (*node != me, doubts(*node)));
-        free
+/// Checks, before anything is written, that the nodes that are up can satisfy the write level.
+pub(in crate::node::coordinator) fn check_reachable(
+    cx: &RequestContext,
+    running: &InFlightRequest,
+) -> Result<(), RequestError> {
+    let partition = running.partition;
+    let me = cx.options.me;
+    let consistency = &running.request.consistency;
+    let is_there = |owner: NodeId| owner == me || cx.view.is_up(owner);
+    // All owners together satisfy any level, unless the request also asks for zones or fsyncs.
+    let asks_more = consistency.zones > 1 || consistency.durable.is_some();
+    if !asks_more && cx.view.write_owners(partition).all(is_there) {
+        return Ok(());
     }
+    let quorum = write_quorum(cx, running);
+    let there = cx.view.write_owners(partition).filter(|owner| is_there(*owner));
+    let mut expected_acks: NodeMap<Ack> = there.map(|owner| (owner, ack(cx, owner, None, true))).collect();
+    let counts_stand_ins = !consistency.owners_only || consistency.write == Level::Any;
+    if counts_stand_ins {
+        let stand_ins = fallbacks_for_down_owners(cx, partition, &quorum);
+        expected_acks.extend(stand_ins.into_iter().map(|(owner, node)| (node, ack(cx, node, Some(owner), true))));
+    }
+    if quorum.met(&expected_acks) { Ok(()) } else { Err(cx.unavailable(partition, quorum.needed(), &expected_acks)) }
+}
 
-    /// Asks a fallback node to keep the write for each of `owners` that has no fallback node yet.
-    pub(in crate::node::coordinator) fn ask_fallbacks(
-        &mut self,
-        cx: &mut RequestContext,
-        ticket: Ticket,
-        running: &InFlightRequest,
-        replicating: &mut Replicating,
-        owners: &[NodeId],
-    ) -> Result<(), StoreError> {
-        if owners.is_empty() {
-            return Ok(());
-        }
-        let partition = running.partition;
-        let is_open = |owner| owners.contains(&owner) && !replicating.replaced.contains(owner);
-        let quorum = &replicating.quorum;
-        let may_count = |node| is_free(cx, replicating, node) || is_uncounted(replicating, node);
-        let mut free = self.fallback_candidates(cx, partition, quorum.needs_zones(), may_count);
-        // The owners on which the quorum depends choose first, and may take the fallback nodes of the others.
-        let mut stand_ins = quorum.stand_ins(|owner| is_open(owner) && quorum.depends_on(owner), free.iter().copied());
-        free.retain(|(node, _)| is_free(cx, replicating, *node) && stand_ins.iter().all(|pair| pair.1 != *node));
-        stand_ins.extend(quorum.stand_ins(|owner| is_open(owner) && !quorum.depends_on(owner), free.into_iter()));
-        replicating.replaced.extend(owners.iter().copied());
-        self.send_hints(cx, ticket, running, replicating, stand_ins)
-    }
+/// Lists the nodes that may serve as fallback nodes and pass `is_free`, with their zones, in the order in which to
+/// try them: this node if it is not an owner, then the responsive nodes in preference order, then the late and the
+/// unresponsive ones. Unless the request `needs_zones`, those get no zone, so that an owner does not prefer them to a
+/// responsive node in another zone.
+pub(in crate::node::coordinator) fn fallback_candidates(
+    cx: &RequestContext,
+    partition: Partition,
+    needs_zones: bool,
+    is_free: impl Fn(NodeId) -> bool,
+) -> Vec<(NodeId, u16)> {
+    let me = cx.options.me;
+    let free = cx.view.stand_ins(partition).filter(|node| (*node == me || cx.view.is_up(*node)) && is_free(*node));
+    let doubts = |node| [cx.peers.is_unresponsive(node), cx.peers.is_late(node)];
+    let zone_of = |node| if !needs_zones && doubts(node).contains(&true) { NO_ZONE } else { cx.view.zone_of(node) };
+    let mut free: Vec<(NodeId, u16)> = free.map(|node| (node, zone_of(node))).collect();
+    free.sort_by_key(|(node, _)| (*node != me, doubts(*node)));
+    free
+}
 
-    /// Asks an owner that is catching up, and cannot apply the write yet, to keep it as a hint for itself. That owner is known
-    /// to be reachable, and no other fallback node need be. It counts as a fallback node, as it does in a read.
-    ///
-    /// A partition without fallback nodes takes no hints, because its users rely on every quorum being strict.
-    pub(super) fn ask_own_fallback(
-        &mut self,
-        cx: &mut RequestContext,
-        ticket: Ticket,
-        running: &InFlightRequest,
-        replicating: &mut Replicating,
-        owner: NodeId,
-    ) -> Result<(), StoreError> {
-        if cx.view.has(Capability::OwnHints) && cx.view.stand_ins(running.partition).next().is_some() {
-            self.send_hints(cx, ticket, running, replicating, smallvec![(owner, owner)])?;
-        }
-        if replicating.pending.contains(owner) || replicating.acks.contains(owner) {
-            replicating.replaced.insert(owner);
-            return Ok(());
-        }
-        self.ask_fallbacks(cx, ticket, running, replicating, &[owner])
+/// Asks a fallback node to keep the write for each of `owners` that has no fallback node yet.
+pub(in crate::node::coordinator) fn ask_fallbacks(
+    cx: &mut RequestContext,
+    ticket: Ticket,
+    running: &InFlightRequest,
+    replicating: &mut Replicating,
+    owners: &[NodeId],
+) -> Result<(), StoreError> {
+    if owners.is_empty() {
+        return Ok(());
     }
+    let partition = running.partition;
+    let is_open = |owner| owners.contains(&owner) && !replicating.replaced.contains(owner);
+    let quorum = &replicating.quorum;
+    let may_count = |node| is_free(cx, replicating, node) || is_uncounted(replicating, node);
+    let mut free = fallback_candidates(cx, partition, quorum.needs_zones(), may_count);
+    // The owners on which the quorum depends choose first, and may take the fallback nodes of the others.
+    let mut stand_ins = quorum.stand_ins(|owner| is_open(owner) && quorum.depends_on(owner), free.iter().copied());
+    free.retain(|(node, _)| is_free(cx, replicating, *node) && stand_ins.iter().all(|pair| pair.1 != *node));
+    stand_ins.extend(quorum.stand_ins(|owner| is_open(owner) && !quorum.depends_on(owner), free.into_iter()));
+    replicating.replaced.extend(owners.iter().copied());
+    send_hints(cx, ticket, running, replicating, stand_ins)
+}
 
-    /// Sends the write to each fallback node in `stand_ins`, as a hint for its owner.
-    fn send_hints(
-        &mut self,
-        cx: &mut RequestContext,
-        ticket: Ticket,
-        running: &InFlightRequest,
-        replicating: &mut Replicating,
-        stand_ins: StandIns,
-    ) -> Result<(), StoreError> {
-        if stand_ins.is_empty() {
-            return Ok(());
-        }
-        let (me, partition, sync) = (cx.options.me, running.partition, replicating.sync);
-        let Some(delta) = self.hint_for(cx, running, replicating)? else { return Ok(()) };
-        for (owner, node) in stand_ins {
-            cx.stats.add("stand_ins_asked_total", 1);
-            replicating.acks.remove(node);
-            if node != me {
-                self.send_first_reply(cx, running, node, Role::StandInFor(owner));
-                let body = Body::Replicate { ticket, delta: delta.clone(), role: Role::StandInFor(owner), sync };
-                self.send(cx, node, partition, body);
-                replicating.pending.insert(node, Some(owner));
-                continue;
-            }
-            // A coordinator that is not an owner has kept a new delta for every owner from the start.
-            let is_kept = owner != me && matches!(replicating.payload, Payload::Delta(_))
-                || cx.hints.keep(cx.overlay, partition, [owner].into_iter(), &delta, cx.options.hint_bytes_max)?;
-            if is_kept {
-                cx.out.sync_if(sync);
-                replicating.acks.insert(me, ack(cx, me, Some(owner), sync));
-            }
-        }
-        Ok(())
+/// Asks an owner that is catching up, and cannot apply the write yet, to keep it as a hint for itself. That owner is known
+/// to be reachable, and no other fallback node need be. It counts as a fallback node, as it does in a read.
+///
+/// A partition without fallback nodes takes no hints, because its users rely on every quorum being strict.
+pub(super) fn ask_own_fallback(
+    cx: &mut RequestContext,
+    ticket: Ticket,
+    running: &InFlightRequest,
+    replicating: &mut Replicating,
+    owner: NodeId,
+) -> Result<(), StoreError> {
+    if cx.view.has(Capability::OwnHints) && cx.view.stand_ins(running.partition).next().is_some() {
+        send_hints(cx, ticket, running, replicating, smallvec![(owner, owner)])?;
     }
+    if replicating.pending.contains(owner) || replicating.acks.contains(owner) {
+        replicating.replaced.insert(owner);
+        return Ok(());
+    }
+    ask_fallbacks(cx, ticket, running, replicating, &[owner])
+}
 
-    /// Returns true if `owner` needs no further fallback node, because a suitable node has acknowledged for it or is expected to.
-    ///
-    /// A responsive fallback node is expected for half of the remaining time, because the write may never have reached it. A
-    /// node in another zone is unsuitable while the quorum needs zones and the owner's zone has a free node.
-    fn is_covered(
-        &self,
-        cx: &RequestContext,
-        running: &InFlightRequest,
-        replicating: &Replicating,
-        owner: NodeId,
-    ) -> bool {
-        let (now_us, zone) = (cx.now.mono_us, cx.view.zone_of(owner));
-        let is_near = |node| cx.view.zone_of(node) == zone;
-        let is_spare = |node| is_near(node) && cx.view.is_up(node) && is_free(cx, replicating, node);
-        let needs_near = replicating.quorum.needs_zones() && cx.view.stand_ins(running.partition).any(is_spare);
-        let is_expected =
-            |node| now_us < running.asked_us.midpoint(running.deadline_us) && !self.peers.is_unresponsive(node);
-        let stored = replicating.acks.values().filter(|ack| ack.stand_in_for.unwrap_or(ack.node) == owner);
-        let asked = replicating.pending.iter().filter(|(node, place)| **place == Some(owner) && is_expected(*node));
-        stored.map(|ack| ack.node).chain(asked.map(|(node, _)| node)).any(|node| !needs_near || is_near(node))
+/// Sends the write to each fallback node in `stand_ins`, as a hint for its owner.
+fn send_hints(
+    cx: &mut RequestContext,
+    ticket: Ticket,
+    running: &InFlightRequest,
+    replicating: &mut Replicating,
+    stand_ins: StandIns,
+) -> Result<(), StoreError> {
+    if stand_ins.is_empty() {
+        return Ok(());
     }
+    let (me, partition, sync) = (cx.options.me, running.partition, replicating.sync);
+    let Some(delta) = hint_for(cx, running, replicating)? else { return Ok(()) };
+    for (owner, node) in stand_ins {
+        cx.stats.add("stand_ins_asked_total", 1);
+        replicating.acks.remove(node);
+        if node != me {
+            send_first_reply(cx, running, node, Role::StandInFor(owner));
+            let body = Body::Replicate { ticket, delta: delta.clone(), role: Role::StandInFor(owner), sync };
+            cx.send(node, partition, body);
+            replicating.pending.insert(node, Some(owner));
+            continue;
+        }
+        // A coordinator that is not an owner has kept a new delta for every owner from the start.
+        let is_kept = owner != me && matches!(replicating.payload, Payload::Delta(_))
+            || cx.hints.keep(cx.overlay, partition, [owner].into_iter(), &delta, cx.options.hint_bytes_max)?;
+        if is_kept {
+            cx.out.sync_if(sync);
+            replicating.acks.insert(me, ack(cx, me, Some(owner), sync));
+        }
+    }
+    Ok(())
+}
 
-    /// If a fallback node has become redundant because another node acknowledged for the same owner ([`is_surplus`]),
-    /// reuses it for an owner that still lacks a fallback node. Does nothing once the quorum is met.
-    pub(super) fn reuse_surplus_fallbacks(
-        &mut self,
-        cx: &mut RequestContext,
-        ticket: Ticket,
-        running: &InFlightRequest,
-        replicating: &mut Replicating,
-    ) -> Result<(), StoreError> {
-        if !replicating
-            .acks
-            .nodes()
-            .any(|node| is_surplus(cx, &replicating.acks, node) || is_uncounted(replicating, node))
-            || replicating.quorum.met(&replicating.acks)
-        {
-            return Ok(());
-        }
-        let is_open = |owner: &NodeId| {
-            replicating.replaced.contains(*owner) && !self.is_covered(cx, running, replicating, *owner)
-        };
-        let open: Vec<NodeId> = cx.view.write_owners(running.partition).filter(is_open).collect();
-        for owner in &open {
-            replicating.replaced.remove(*owner);
-        }
-        self.ask_fallbacks(cx, ticket, running, replicating, &open)
-    }
+/// Returns true if `owner` needs no further fallback node, because a suitable node has acknowledged for it or is expected to.
+///
+/// A responsive fallback node is expected for half of the remaining time, because the write may never have reached it. A
+/// node in another zone is unsuitable while the quorum needs zones and the owner's zone has a free node.
+fn is_covered(cx: &RequestContext, running: &InFlightRequest, replicating: &Replicating, owner: NodeId) -> bool {
+    let (now_us, zone) = (cx.now.mono_us, cx.view.zone_of(owner));
+    let is_near = |node| cx.view.zone_of(node) == zone;
+    let is_spare = |node| is_near(node) && cx.view.is_up(node) && is_free(cx, replicating, node);
+    let needs_near = replicating.quorum.needs_zones() && cx.view.stand_ins(running.partition).any(is_spare);
+    let is_expected = |node| now_us < running.asked_us.midpoint(running.deadline_us) && !cx.peers.is_unresponsive(node);
+    let stored = replicating.acks.values().filter(|ack| ack.stand_in_for.unwrap_or(ack.node) == owner);
+    let asked = replicating.pending.iter().filter(|(node, place)| **place == Some(owner) && is_expected(*node));
+    stored.map(|ack| ack.node).chain(asked.map(|(node, _)| node)).any(|node| !needs_near || is_near(node))
+}
 
-    /// Asks fallback nodes in place of the owners that have not acknowledged in time, and in place of earlier fallback
-    /// nodes that are no longer expected. A sloppy write repeats this check until its deadline.
-    pub(in crate::node::coordinator) fn replace_slow_nodes(
-        &mut self,
-        cx: &mut RequestContext,
-        ticket: Ticket,
-        mut running: Box<InFlightRequest>,
-        mut replicating: Box<Replicating>,
-    ) -> Result<(), StoreError> {
-        let now_us = cx.now.mono_us;
-        let pending = replicating.pending.clone();
-        let places = pending.iter().map(|(node, place)| place.unwrap_or(node));
-        let slow: Vec<NodeId> = places.filter(|owner| !self.is_covered(cx, &running, &replicating, *owner)).collect();
-        for owner in &slow {
-            replicating.replaced.remove(*owner);
-        }
-        self.ask_fallbacks(cx, ticket, &running, &mut replicating, &slow)?;
-        if replicating.quorum.met(&replicating.acks) {
-            return self.acknowledged(cx, ticket, running, replicating);
-        }
-        running.wake_us = running.deadline_us;
-        if !running.request.consistency.owners_only && cx.view.stand_ins(running.partition).next().is_some() {
-            if replicating.pending.len() > pending.len() {
-                running.asked_us = now_us;
-            }
-            running.wake_us = running.wake_us.min(now_us + running.fallback_after_us(cx));
-        }
-        running.stage = Stage::Replicating(replicating);
-        self.park(ticket, running);
-        Ok(())
+/// If a fallback node has become redundant because another node acknowledged for the same owner ([`is_surplus`]),
+/// reuses it for an owner that still lacks a fallback node. Does nothing once the quorum is met.
+pub(super) fn reuse_surplus_fallbacks(
+    cx: &mut RequestContext,
+    ticket: Ticket,
+    running: &InFlightRequest,
+    replicating: &mut Replicating,
+) -> Result<(), StoreError> {
+    if !replicating.acks.nodes().any(|node| is_surplus(cx, &replicating.acks, node) || is_uncounted(replicating, node))
+        || replicating.quorum.met(&replicating.acks)
+    {
+        return Ok(());
     }
+    let is_open =
+        |owner: &NodeId| replicating.replaced.contains(*owner) && !is_covered(cx, running, replicating, *owner);
+    let open: Vec<NodeId> = cx.view.write_owners(running.partition).filter(is_open).collect();
+    for owner in &open {
+        replicating.replaced.remove(*owner);
+    }
+    ask_fallbacks(cx, ticket, running, replicating, &open)
+}
 
-    /// Asks fallback nodes at once for owners that are already unresponsive, if the quorum cannot be met without them.
-    pub(in crate::node::coordinator) fn replace_unresponsive_owners(
-        &mut self,
-        cx: &mut RequestContext,
-        ticket: Ticket,
-        running: &InFlightRequest,
-        replicating: &mut Replicating,
-    ) -> Result<(), StoreError> {
-        let is_silent = |node: NodeId| self.peers.is_unresponsive(node);
-        let asked = replicating.pending.iter();
-        let silent: Vec<NodeId> =
-            asked.filter(|(node, place)| place.is_none() && is_silent(*node)).map(|(node, _)| node).collect();
-        if silent.is_empty() {
-            return Ok(());
-        }
-        let mut expected_acks = replicating.acks.clone();
-        let others = replicating.pending.iter().filter(|(node, _)| !silent.contains(node));
-        expected_acks.extend(others.map(|(node, place)| (node, ack(cx, node, *place, replicating.sync))));
-        if !replicating.quorum.met(&expected_acks) {
-            self.ask_fallbacks(cx, ticket, running, replicating, &silent)?;
-        }
-        Ok(())
+/// Asks fallback nodes in place of the owners that have not acknowledged in time, and in place of earlier fallback
+/// nodes that are no longer expected. A sloppy write repeats this check until its deadline.
+pub(in crate::node::coordinator) fn replace_slow_nodes(
+    cx: &mut RequestContext,
+    ticket: Ticket,
+    mut running: Box<InFlightRequest>,
+    mut replicating: Box<Replicating>,
+) -> Step {
+    let now_us = cx.now.mono_us;
+    let pending = replicating.pending.clone();
+    let places = pending.iter().map(|(node, place)| place.unwrap_or(node));
+    let slow: Vec<NodeId> = places.filter(|owner| !is_covered(cx, &running, &replicating, *owner)).collect();
+    for owner in &slow {
+        replicating.replaced.remove(*owner);
     }
+    ask_fallbacks(cx, ticket, &running, &mut replicating, &slow)?;
+    if replicating.quorum.met(&replicating.acks) {
+        return acknowledged(cx, ticket, running, replicating);
+    }
+    running.wake_us = running.deadline_us;
+    if !running.request.consistency.owners_only && cx.view.stand_ins(running.partition).next().is_some() {
+        if replicating.pending.len() > pending.len() {
+            running.asked_us = now_us;
+        }
+        running.wake_us = running.wake_us.min(now_us + running.fallback_after_us(cx));
+    }
+    Ok(running.wait_in(Stage::Replicating(replicating), ticket))
+}
+
+/// Asks fallback nodes at once for owners that are already unresponsive, if the quorum cannot be met without them.
+pub(in crate::node::coordinator) fn replace_unresponsive_owners(
+    cx: &mut RequestContext,
+    ticket: Ticket,
+    running: &InFlightRequest,
+    replicating: &mut Replicating,
+) -> Result<(), StoreError> {
+    let is_silent = |node: NodeId| cx.peers.is_unresponsive(node);
+    let asked = replicating.pending.iter();
+    let silent: Vec<NodeId> =
+        asked.filter(|(node, place)| place.is_none() && is_silent(*node)).map(|(node, _)| node).collect();
+    if silent.is_empty() {
+        return Ok(());
+    }
+    let mut expected_acks = replicating.acks.clone();
+    let others = replicating.pending.iter().filter(|(node, _)| !silent.contains(node));
+    expected_acks.extend(others.map(|(node, place)| (node, ack(cx, node, *place, replicating.sync))));
+    if !replicating.quorum.met(&expected_acks) {
+        ask_fallbacks(cx, ticket, running, replicating, &silent)?;
+    }
+    Ok(())
+}
+
+/// Continues a write whose timer has fired.
+pub(in crate::node::coordinator) fn wake_write(
+    cx: &mut RequestContext,
+    ticket: Ticket,
+    running: Box<InFlightRequest>,
+    replicating: Box<Replicating>,
+) -> Step {
+    if !replicating.lost_to.is_empty() {
+        exceed_reports(cx, running, replicating)
+    } else if replicating.quorum.met(&replicating.acks) {
+        acknowledged(cx, ticket, running, replicating)
+    } else {
+        replace_slow_nodes(cx, ticket, running, replicating)
+    }
+}
+
+/// Continues a write whose link to `node` has broken. That node may or may not have stored the write, so a fallback node takes its
+/// place. It is not asked again for another owner, because its first reply could be mistaken for the second.
+pub(in crate::node::coordinator) fn lose_replica(
+    cx: &mut RequestContext,
+    (node, ticket): (NodeId, Ticket),
+    running: Box<InFlightRequest>,
+    mut replicating: Box<Replicating>,
+) -> Step {
+    replicating.refusers.insert(node);
+    if let Some(place) = replicating.pending.remove(node) {
+        let owner = place.unwrap_or(node);
+        replicating.replaced.remove(owner);
+        ask_fallbacks(cx, ticket, &running, &mut replicating, &[owner])?;
+    }
+    count_acks(cx, ticket, running, replicating)
 }

@@ -10,12 +10,10 @@
 //! (`later_timestamp`), further entries to replace (`counter_reset`), or another TTL generation (`relocate`). `provisional`
 //! tracks the writes that may still be relocated.
 
-pub(super) mod ack_queue;
 pub(super) mod build;
 pub(super) mod counter_reset;
 pub(super) mod decision;
 pub(super) mod fallback;
-pub(super) mod key_lock;
 mod later_timestamp;
 pub(super) mod light_write;
 pub mod provisional;

@@ -7,26 +7,21 @@
 //! The reply must wait for a tombstone. Otherwise a quorum that lacks the tombstone could acknowledge the client's next `SET`
 //! with an earlier timestamp, and lose it.
 
-use crate::data::consistency::Level;
 use crate::data::mutation::Effect;
 use crate::data::object::Object;
 use crate::data::path::Path;
 use crate::data::row::{Put, Row};
-use crate::node::coordinator::read::phase::ReadPhase;
+use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::request::InFlightRequest;
-use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::capability::Capability;
-use crate::wire::message::Ticket;
 
 /// The least time that a `DEL` waits for the nodes beyond its quorum, so that jitter causes no tombstone.
 const LAST_OWNER_WAIT_US: u64 = 20_000;
-/// The most fallback nodes that a `DEL` reads. Only a cluster for which `doctor` recommends circles has more.
-const FALLBACKS_MAX: usize = 12;
 
 impl InFlightRequest {
     /// Returns true if a pre-read of `heard` owners or a level of the request is below a majority.
-    fn is_weak_deletion(&self, cx: &RequestContext, heard: usize) -> bool {
+    pub(in crate::node::coordinator) fn is_weak_deletion(&self, cx: &RequestContext, heard: usize) -> bool {
         let asked = self.request.consistency.read.needed(cx.view.layout.replicas);
         heard.min(asked.into()) * 2 <= cx.view.owner_count() || !self.writes_to_majority(cx) || self.may_fall_back()
     }
@@ -63,50 +58,6 @@ impl InFlightRequest {
         !has_read_circle
             && (cx.view.has(Capability::BlindDeletions) || self.is_weak_deletion(cx, heard))
             && cx.options.planted != InjectedBug::WeakDeletesLeaveNothing
-    }
-}
-
-impl Coordinator {
-    /// Extends the pre-read of a `DEL` to the key's whole circle, if that can save the tombstone. A `DEL` at a weak level
-    /// must not wait for so many nodes.
-    pub(in crate::node::coordinator) fn seek_missed_string(
-        &mut self,
-        cx: &mut RequestContext,
-        ticket: Ticket,
-        running: &InFlightRequest,
-        reads: &mut ReadPhase,
-    ) {
-        let (view, partition) = (cx.view, running.partition);
-        let Some(local) = &reads.local else { return };
-        let fallbacks = view.stand_ins(partition).len();
-        // A `DEL` with entries to remove sends its tombstone along, which costs less than reading fallback nodes.
-        let has_free_tombstone = local.held.rows.iter().any(|(path, row)| match row {
-            Row::Register(held) => held.payload.is_some(),
-            Row::Deadline(_) => false,
-            Row::Counter { .. } | Row::Retried(_) => fallbacks > 0 && Effect::reset(path, row).is_some(),
-            _ => fallbacks > 0,
-        });
-        let is_slow = |node| self.peers.has_slowed(node) && self.peers.is_slow(node, view.circle(partition));
-        let can_read_circle = fallbacks <= FALLBACKS_MAX
-            && !view.is_changing()
-            && view
-                .owners(partition)
-                .chain(view.stand_ins(partition))
-                .all(|node| self.hears(cx, node) && !is_slow(node));
-        if has_free_tombstone
-            || !can_read_circle
-            || !running.request.fresh
-            || !view.has(Capability::BlindDeletions)
-            || running.request.consistency.read == Level::LocalQuorum
-            || running.is_weak_deletion(cx, reads.quorum.needed().into())
-        {
-            return;
-        }
-        reads.find_prior_attempt = true;
-        for node in view.stand_ins(partition) {
-            reads.searching.insert(node);
-            self.send_read(cx, node, ticket, running, reads, None);
-        }
     }
 }
 

@@ -2,25 +2,35 @@
 
 use std::sync::Arc;
 
-use super::confirm::bounds::Bounded;
-use super::confirm::confirmation::Confirmation;
-use super::confirm::light_read::AfterRound;
-use super::forwarding::has_leases;
-use super::forwarding::lease::{Lease, is_leased, is_void};
-use super::lower_level::LowerLevel;
-use super::node_set::NodeSet;
-use super::read::level::Breadth;
-use super::request::{CounterReset, InFlightRequest, Paging, Probe, Provisional, Stage, Timestamping};
-use super::retry::attempts::Earlier;
-use super::unit::lock::UnitRole;
-use super::{Coordinator, Origin, RequestContext, expiry, not_in_layout, push_answer};
+use super::Lifecycle;
 use crate::data::consistency::{Level, Receipt};
 use crate::data::context::Context;
 use crate::data::id::Partition;
 use crate::data::op::{Request, RequestError, Response};
+use crate::node::coordinator::confirm::bounds::Bounded;
+use crate::node::coordinator::confirm::confirmation::Confirmation;
+use crate::node::coordinator::confirm::light_read::AfterRound;
+use crate::node::coordinator::context::RequestContext;
+use crate::node::coordinator::errors::not_in_layout;
+use crate::node::coordinator::forwarding::attempt::attempt_us;
+use crate::node::coordinator::forwarding::client::{releases_client, responsive_minority};
+use crate::node::coordinator::forwarding::lease::{Lease, is_leased, is_void};
+use crate::node::coordinator::forwarding::{expiry, has_leases};
+use crate::node::coordinator::lower_level::{LowerLevel, offer_lower_level};
+use crate::node::coordinator::next::{Next, Step, pass};
+use crate::node::coordinator::node_set::NodeSet;
+use crate::node::coordinator::read::level::Breadth;
+use crate::node::coordinator::reply::push_answer;
+use crate::node::coordinator::request::{
+    CounterReset, InFlightRequest, Paging, Probe, Provisional, Stage, Timestamping, orders_writes,
+};
+use crate::node::coordinator::retry::attempts::Earlier;
+use crate::node::coordinator::unit::lock::UnitRole;
+use crate::node::coordinator::waiting::Waiting;
+use crate::node::coordinator::write::light_write::write_lightly;
+use crate::node::coordinator::{Origin, write_quorum};
 use crate::node::io::ShardOptions;
 use crate::node::types::needs::{Handling, Needs};
-use crate::storage::StoreError;
 use crate::wire::carriers::op::Decoded;
 use crate::wire::levels::Bounds;
 use crate::wire::unit::Action;
@@ -49,7 +59,7 @@ pub(crate) enum Attachment {
 impl InFlightRequest {
     /// Returns a first attempt without bounds. `needs` is that of the decoded operation.
     #[inline]
-    pub(super) fn new(
+    pub(in crate::node::coordinator) fn new(
         cx: &RequestContext,
         (origin, partition, started_us): (Origin, Partition, u64),
         request: Request,
@@ -107,27 +117,27 @@ impl InFlightRequest {
     }
 }
 
-impl Coordinator {
-    /// Starts a request. `undecided` is the position of a serial write to its key that this node has accepted and not applied.
-    pub(crate) fn start(
+impl Lifecycle {
+    /// Admits a new request, and decides which node coordinates it.
+    pub(super) fn admit(
         &mut self,
         cx: &mut RequestContext,
         origin: Origin,
         mut request: Request,
         attachment: Attachment,
         undecided: Option<u64>,
-    ) -> Result<(), StoreError> {
+    ) -> Step {
         let partition = cx.view.partition_of(&request.key.bytes);
         if let Origin::Peer { node, ticket } = origin {
             if is_void(ticket) {
                 let refusal = Response { result: Err(RequestError::lease_ended()), receipt: Receipt::default() };
                 push_answer(cx.out, origin, partition, refusal);
-                return Ok(());
+                return Ok(Next::Done);
             }
             let runs_once =
                 (request.op_id.is_some() || is_leased(ticket)) && !matches!(attachment, Attachment::AfterRound(_));
-            if runs_once && !self.forwards.first((node, ticket, request.op_id), cx.now.mono_us) {
-                return Ok(());
+            if runs_once && !self.forwarder.is_first((node, ticket, request.op_id), cx.now.mono_us) {
+                return Ok(Next::Done);
             }
         }
         cx.replica.began_ms.get_or_insert(cx.now.wall_ms);
@@ -139,27 +149,33 @@ impl Coordinator {
             Ok(opened) => (opened, None),
             Err(error) => (Default::default(), Some(error)),
         };
-        let lease = self.first_lease(cx, origin, partition);
-        let minority = if lease.is_from_client(origin) { self.responsive_minority(cx, partition) } else { None };
+        let lease = self.forwarder.first_lease(cx, origin, partition);
+        let minority = if lease.is_from_client(origin) { responsive_minority(cx, partition) } else { None };
         let remaining_us = match origin {
             Origin::Peer { node, ticket } => expiry::remaining_us(ticket, cx.now.wall_ms).or_else(|| {
                 // The request should leave its sender time for another owner, unless it can go to no other.
                 let may_leave = has_leases(cx) && action.as_deref().and_then(Action::lock_id).is_none();
                 let leased_us = if is_leased(ticket) { lease.ends_us.saturating_sub(cx.now.mono_us) } else { 0 };
-                may_leave.then(|| self.attempt_us(node, request.timeout_us).max(leased_us))
+                may_leave.then(|| attempt_us(cx, node, request.timeout_us).max(leased_us))
             }),
             _ => None,
         };
         let needs = decoded.operation(&request.op).needs();
-        let is_plain =
-            matches!(attachment, Attachment::None) && action.is_none() && undecided.is_none() && minority.is_none();
+        let admission = self.check_admission(cx, &request, &decoded);
+        let is_plain = matches!(attachment, Attachment::None)
+            && action.is_none()
+            && undecided.is_none()
+            && minority.is_none()
+            && invalid.is_none()
+            && admission.is_ok()
+            && self.units.is_free(&request.key);
         let may_forward = needs.reads_at_first_owner(request.consistency.read)
             && !matches!(origin, Origin::Peer { .. })
             && cx.view.coordinators(partition).next() != Some(cx.options.me);
-        if needs.is_read() && !needs.seeks_confirmation() && !may_forward && is_plain && invalid.is_none() {
+        if needs.is_read() && !needs.seeks_confirmation() && !may_forward && is_plain {
             let left_us = request.timeout_us.min(cx.options.settle_us).min(remaining_us.unwrap_or(u64::MAX));
-            let Some(read) = self.read_lightly(cx, (origin, partition), (request, decoded), left_us)? else {
-                return Ok(());
+            let Some(read) = self.confirmer.read_lightly(cx, (origin, partition), (request, decoded), left_us)? else {
+                return Ok(Next::Done);
             };
             (request, decoded) = read;
         }
@@ -182,10 +198,14 @@ impl Coordinator {
             || lease.is_exclusive
             || request.op_id.is_none_or(|op_id| op_id.wall_ms().abs_diff(cx.now.wall_ms) <= fresh_ms);
         let abandoned_us = remaining_us.map_or(u64::MAX, |remaining_us| cx.now.mono_us + remaining_us);
-        if is_plain && earlier == Earlier::None && invalid.is_none() && needs.replaces() && !needs.has_pre_read() {
-            let Some(write) = self.write_lightly(cx, (origin, partition), (request, needs), (abandoned_us, lease))?
-            else {
-                return Ok(());
+        if is_plain
+            && earlier == Earlier::None
+            && needs.replaces()
+            && !needs.has_pre_read()
+            && (self.forwarder.leads(cx, partition) || !orders_writes(cx, request.consistency.write))
+        {
+            let Some(write) = write_lightly(cx, (origin, partition), (request, needs), (abandoned_us, lease))? else {
+                return Ok(Next::Done);
             };
             request = write;
         }
@@ -196,50 +216,53 @@ impl Coordinator {
         (running.earlier, running.confirmation) = (earlier, confirmation);
         (running.bounded, running.undecided) = (bounded, undecided);
         if let Some(error) = invalid {
-            return self.finish(cx, running, Err(error));
+            return Ok(Next::Finish(running, Err(error)));
         }
         // Only the node that received the request from the client counts it.
         if matches!(origin, Origin::Door { .. }) && running.is_command() {
             cx.stats.add(if needs.is_read() { "reads_total" } else { "writes_total" }, 1);
-            self.level_counts.add(&running);
+            cx.level_counts.add(&running);
         }
-        if let Err(error) = self.admit(cx, &running.request, &running.decoded) {
-            return self.finish(cx, running, Err(error));
+        if let Err(error) = admission {
+            return Ok(Next::Finish(running, Err(error)));
         }
         if running.bounded.is_some()
             && let Err(error) = running.check_bounds(cx)
         {
-            return self.finish(cx, running, Err(error));
+            return Ok(Next::Finish(running, Err(error)));
         }
         if let Some(level) = fallback
-            && let Err(error) = self.offer_lower_level(cx, &mut running, level)
+            && let Err(error) = offer_lower_level(cx, &mut running, level)
         {
-            return self.finish(cx, running, Err(error));
+            return Ok(Next::Finish(running, Err(error)));
         }
         if running.is_forwarded() && running.has_expired(cx) || lease.has_ended(cx) {
-            return self.reject_expired(cx, running);
+            return Ok(running.reject_expired(cx));
         }
-        if let Some(got) = minority.filter(|_| self.releases_client(cx, &running)) {
-            let unheard = cx.view.owners(partition).filter(|node| !self.hears(cx, *node));
+        if let Some(got) = minority.filter(|_| releases_client(cx, &running)) {
+            let unheard = cx.view.owners(partition).filter(|node| !cx.hears(*node));
             let missing = unheard.map(|node| cx.view.name_of(node).to_owned()).collect();
-            let needed = super::write_quorum(cx, &running).least();
-            return self.finish(cx, running, Err(RequestError::Timeout { needed, got, missing, mutation: false }));
+            let needed = write_quorum(cx, &running).least();
+            return Ok(Next::Finish(running, Err(RequestError::Timeout { needed, got, missing, mutation: false })));
         }
         if !running.is_forwarded()
-            && let Some(to) = self.route(cx, &running, &NodeSet::default())?
+            && let Some(to) = self.forwarder.route(cx, &running, &NodeSet::default())?
         {
             // An older cluster version cannot bind the owner to the client's lease.
             if lease.is_from_client(origin) && !has_leases(cx) {
-                return self.finish(cx, running, Err(RequestError::lease_ended()));
+                return Ok(Next::Finish(running, Err(RequestError::lease_ended())));
             }
-            return self.forward_first(cx, running, to);
+            return self.forwarder.forward_first(cx, running, to);
         }
-        running.stage = Stage::Starting;
-        let Some(running) = self.pass_zone_vouchers(cx, running) else { return Ok(()) };
-        self.begin(cx, running)
+        Ok(Next::Begin(pass!(self.confirmer.pass_zone_vouchers(cx, running))))
     }
 
-    pub(super) fn admit(&self, cx: &RequestContext, request: &Request, decoded: &Decoded) -> Result<(), RequestError> {
+    pub(super) fn check_admission(
+        &self,
+        cx: &RequestContext,
+        request: &Request,
+        decoded: &Decoded,
+    ) -> Result<(), RequestError> {
         let options = cx.options;
         if !cx.view.takes_requests(options.me) {
             return Err(not_in_layout(cx.view, options.me));
@@ -253,33 +276,16 @@ impl Coordinator {
         request.consistency.check_zones(cx.view.zone_names().len()).map_err(RequestError::BadConsistency)?;
         request.consistency.check(cx.view.layout.replicas).map_err(RequestError::BadConsistency)?;
         check_op_id(options, request, cx.now.wall_ms)?;
-        if self.under_way() >= options.requests_max {
-            return Err(RequestError::Overloaded(format!("{} {IN_FLIGHT}", self.under_way())));
+        let under_way = cx.requests.count() + cx.light_writes.count() + self.confirmer.rounds().count();
+        if under_way >= options.requests_max {
+            return Err(RequestError::Overloaded(format!("{under_way} {IN_FLIGHT}")));
         }
         Ok(())
-    }
-
-    /// Fails a request whose sender has stopped waiting for it, and that has written nothing.
-    pub(super) fn reject_expired(
-        &mut self,
-        cx: &mut RequestContext,
-        running: Box<InFlightRequest>,
-    ) -> Result<(), StoreError> {
-        let error = if running.lease.has_ended(cx) {
-            RequestError::lease_ended()
-        } else if running.is_forwarded() {
-            // If the two clocks disagree, the forwarding node is still waiting. This error makes it try elsewhere.
-            RequestError::Overloaded("the forwarded request expired before it could run".into())
-        } else {
-            RequestError::Timeout { needed: 0, got: 0, missing: Vec::new(), mutation: false }
-        };
-        cx.stats.add("expired_requests_total", 1);
-        self.finish(cx, running, Err(error))
     }
 }
 
 /// Returns true for the refusal of a shard that is at its limit of requests, and so still coordinates others.
-pub(super) fn is_at_limit(error: &RequestError) -> bool {
+pub(in crate::node::coordinator) fn is_at_limit(error: &RequestError) -> bool {
     matches!(error, RequestError::Overloaded(cause) if cause.ends_with(IN_FLIGHT))
 }
 

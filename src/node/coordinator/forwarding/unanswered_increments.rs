@@ -7,10 +7,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::counter_dedup::OPERATIONS_MAX;
+use super::Forwarder;
 use crate::data::id::{NodeId, OpId, Partition};
+use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::request::InFlightRequest;
-use crate::node::coordinator::{Coordinator, RequestContext};
+use crate::node::coordinator::retry::counter_dedup::OPERATIONS_MAX;
 use crate::node::replica::cache::forwarded_tallies::CONTACT_US;
 use crate::node::replica::cache::recent_ops::Known;
 use crate::node::types::needs::Handling;
@@ -54,7 +55,7 @@ impl UnansweredIncrements {
     }
 }
 
-impl Coordinator {
+impl Forwarder {
     #[inline]
     pub(in crate::node::coordinator) fn ask_about_unanswered(&mut self, cx: &mut RequestContext) {
         let now_us = cx.now.mono_us;
@@ -67,38 +68,34 @@ impl Coordinator {
         }
         self.unanswered.increments.retain(|increment| now_us < increment.until_us);
         self.unanswered.next_us = now_us + INTERVAL_US;
-        self.ask_about_ids(cx, questions);
+        ask_about_ids(cx, questions);
     }
+}
 
-    /// Stores the IDs that are due, and makes the other holders store those of this node's own increments.
-    #[inline]
-    pub(in crate::node::coordinator) fn store_increment_ids(
-        &mut self,
-        cx: &mut RequestContext,
-    ) -> Result<(), StoreError> {
-        let due = cx.replica.recent.forwarded.take_due(cx.now.mono_us, |it| self.peers.heard_us(it));
-        if due.is_empty() {
-            return Ok(());
-        }
-        let (me, view, mut questions) = (cx.options.me, cx.view, Questions::new());
-        for (op_id, partition, dot) in due.into_iter().filter(|(_, partition, _)| view.is_holder(*partition, me)) {
-            cx.replica.store_op_id(cx.overlay, partition, op_id, Known { dot, tally: true })?;
-            for node in view.holders(partition).filter(|node| *node != me && dot.incarnation == cx.replica.incarnation)
-            {
-                questions.entry((node, partition)).or_default().push(op_id);
-            }
-        }
-        self.ask_about_ids(cx, questions);
-        Ok(())
+/// Stores the IDs that are due, and makes the other holders store those of this node's own increments.
+#[inline]
+pub(in crate::node::coordinator) fn store_increment_ids(cx: &mut RequestContext) -> Result<(), StoreError> {
+    let due = cx.replica.recent.forwarded.take_due(cx.now.mono_us, |it| cx.peers.heard_us(it));
+    if due.is_empty() {
+        return Ok(());
     }
+    let (me, view, mut questions) = (cx.options.me, cx.view, Questions::new());
+    for (op_id, partition, dot) in due.into_iter().filter(|(_, partition, _)| view.is_holder(*partition, me)) {
+        cx.replica.store_op_id(cx.overlay, partition, op_id, Known { dot, tally: true })?;
+        for node in view.holders(partition).filter(|node| *node != me && dot.incarnation == cx.replica.incarnation) {
+            questions.entry((node, partition)).or_default().push(op_id);
+        }
+    }
+    ask_about_ids(cx, questions);
+    Ok(())
+}
 
-    fn ask_about_ids(&mut self, cx: &mut RequestContext, mut questions: Questions) {
-        questions.retain(|(owner, _), _| cx.view.is_up(*owner));
-        for ((owner, partition), op_ids) in questions {
-            for page in op_ids.chunks(OPERATIONS_MAX) {
-                let body = Body::AskTallied { ticket: self.ticket(), op_ids: page.to_vec() };
-                self.send(cx, owner, partition, body);
-            }
+fn ask_about_ids(cx: &mut RequestContext, mut questions: Questions) {
+    questions.retain(|(owner, _), _| cx.view.is_up(*owner));
+    for ((owner, partition), op_ids) in questions {
+        for page in op_ids.chunks(OPERATIONS_MAX) {
+            let body = Body::AskTallied { ticket: cx.ticket(), op_ids: page.to_vec() };
+            cx.send(owner, partition, body);
         }
     }
 }

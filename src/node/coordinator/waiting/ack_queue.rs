@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use crate::node::coordinator::Coordinator;
+use super::Requests;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::wire::message::Ticket;
 
@@ -49,14 +49,14 @@ impl AckQueue {
     }
 }
 
-impl Coordinator {
+impl Requests {
     /// Moves the queued writes whose timer is due at `due_us` to the maps.
-    pub(in crate::node::coordinator) fn park_queued_writes(&mut self, due_us: u64) {
+    pub(super) fn park_queued_writes(&mut self, due_us: u64) {
         while self.ack_queue.due_us().is_some_and(|at_us| at_us <= due_us)
             && let Some((ticket, running)) = self.ack_queue.0.pop_front()
         {
             self.wakes.insert((running.wake_us, ticket));
-            self.running.insert(ticket, running);
+            self.parked.insert(ticket, running);
         }
     }
 }

@@ -12,18 +12,18 @@
 //! Receivers only echo tickets, so a node that does not know this layout still serves the request. Other tickets leave
 //! bit 63 clear.
 
-use super::request::{InFlightRequest, Stage};
+use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::wire::message::Ticket;
 
 /// The minimum time to wait for an owner's reply before the request goes to the next owner.
-pub(super) const RETRY_US: u64 = 300_000;
+pub(in crate::node::coordinator) const RETRY_US: u64 = 300_000;
 
 const HAS_EXPIRY: Ticket = 1 << 63;
 const TIME_SHIFT: u32 = 32;
 const TIME_MASK: u64 = (1 << 31) - 1;
 
 /// Returns how long the sender waits for one attempt of a request that has `left_us` until its deadline.
-pub(super) fn wait_us(running: &InFlightRequest, left_us: u64) -> u64 {
+pub(in crate::node::coordinator) fn wait_us(running: &InFlightRequest, left_us: u64) -> u64 {
     // The command of a transaction or script goes to no other node, so its attempt may take all the time.
     let attempts = if running.lock_id().is_some() { 1 } else { 3 };
     // A removal is correct at any coordinator, so even a short timeout leaves it time for another one.
@@ -39,13 +39,13 @@ pub(super) fn wait_us(running: &InFlightRequest, left_us: u64) -> u64 {
 
 /// Returns the ticket (request ID) for a forwarded request. It carries the low bits of `sequence`, and `expires_ms`:
 /// the wall-clock time at which the forwarding node stops waiting.
-pub(super) fn ticket(sequence: Ticket, expires_ms: u64) -> Ticket {
+pub(in crate::node::coordinator) fn ticket(sequence: Ticket, expires_ms: u64) -> Ticket {
     HAS_EXPIRY | (expires_ms & TIME_MASK) << TIME_SHIFT | sequence & u64::from(u32::MAX)
 }
 
 /// Returns the microseconds until the sender of a forwarded request stops waiting (zero if it has stopped), or `None`
 /// if the request's ticket carries no such time.
-pub(super) fn remaining_us(ticket: Ticket, wall_ms: u64) -> Option<u64> {
+pub(in crate::node::coordinator) fn remaining_us(ticket: Ticket, wall_ms: u64) -> Option<u64> {
     let ahead_ms = (ticket >> TIME_SHIFT).wrapping_sub(wall_ms) & TIME_MASK;
     let has_expired = ahead_ms > TIME_MASK / 2;
     (ticket & HAS_EXPIRY != 0).then_some(if has_expired { 0 } else { ahead_ms * 1_000 })
