@@ -315,6 +315,43 @@ fn the_coordinator_names_no_operation_or_data_type() {
 }
 
 #[test]
+fn a_part_of_the_coordinator_cannot_reach_the_state_of_another() {
+    let parts = [("forwarding/", "Forwarder"), ("confirm/", "Confirmer"), ("retry/", "Retries"), ("unit/", "Units")];
+    let mut violations = Vec::new();
+    for source in sources() {
+        let name = source.name.strip_prefix("node/coordinator/");
+        let Some(name) = name.filter(|name| *name != "mod.rs" && !name.starts_with("life/")) else { continue };
+        let others = parts.iter().filter(|(folder, _)| !name.starts_with(folder)).map(|(_, state)| *state);
+        for state in others.chain(["Lifecycle", "Coordinator"]) {
+            for (at, _) in source.code().filter(|(_, line)| contains_word(line, state)) {
+                violations
+                    .push(format!("src/{}:{at}: {state} is out of reach here; return a Next to life/", source.name));
+            }
+        }
+    }
+    check(violations);
+}
+
+#[test]
+fn only_the_carriers_know_the_texts_that_steer_retries() {
+    let is_checked = |source: &&Source| !source.is_test() && ["node", "client"].map(Some).contains(&source.layer());
+    let mut violations = Vec::new();
+    for source in sources().iter().filter(is_checked) {
+        for (at, line) in source.code() {
+            let equals_error =
+                ["== RequestError::", "!= RequestError::", "== Err(RequestError::"].iter().any(|start| {
+                    line.split(start).skip(1).any(|rest| rest.starts_with(|first: char| first.is_ascii_lowercase()))
+                });
+            let reads_text = ["cause ==", "cause.contains", "cause.starts_with", "cause.ends_with"];
+            if equals_error || reads_text.iter().any(|test| line.contains(test)) {
+                violations.push(format!("src/{}:{at}: the text of an error is compared; use its Signal", source.name));
+            }
+        }
+    }
+    check(violations);
+}
+
+#[test]
 fn the_redis_frontend_decides_nothing_by_the_text_of_an_error() {
     // These files format an error, label it for metrics, or pass it between Lua and its caller.
     let may_read = ["protocol/outcome.rs", "observer.rs", "lua/"];

@@ -22,6 +22,7 @@ use crate::data::op::{RequestError, Response};
 use crate::net::entropy;
 use crate::ring::capability::Capability;
 use crate::ring::record::FIRST_VERSION;
+use crate::wire::carriers::signal::Signal;
 use crate::wire::client::{ClientMessage, ClientMessageV7, ServerMessage};
 use crate::wire::codec;
 use crate::wire::transit::{self, ClientLease};
@@ -356,11 +357,7 @@ fn is_refusal(message: &ServerMessage) -> bool {
 }
 
 fn is_expired_in_transit(message: &ServerMessage) -> bool {
-    matches!(
-        message,
-        ServerMessage::Response { response: Response { result: Err(error), .. }, .. }
-            if *error == RequestError::expired_in_transit()
-    )
+    matches!(message, ServerMessage::Response { response, .. } if response.signal() == Some(Signal::ExpiredInTransit))
 }
 
 /// Returns true if an error before the deadline is due to the write's lease. A serial write, and one that needed a later
@@ -369,7 +366,7 @@ fn is_cut_short(message: &ServerMessage, lease: ClientLease, took_us: u64) -> bo
     let ServerMessage::Response { response: Response { result: Err(error), .. }, .. } = message else { return false };
     match error {
         RequestError::Timeout { .. } => took_us >= lease.lease_us() / 2,
-        _ => *error == RequestError::lease_ended(),
+        _ => error.signal() == Some(Signal::LeaseEnded),
     }
 }
 

@@ -657,18 +657,6 @@ impl RequestError {
         Self::Overloaded("request cancelled because the client disconnected; it was not executed".into())
     }
 
-    /// The error for a request whose timeout had already passed when it reached the node. Clients compare against this
-    /// value, so its text must not change.
-    pub(crate) fn expired_in_transit() -> Self {
-        Self::Overloaded("the request expired before it reached the node; it was not executed".into())
-    }
-
-    /// The error for a request that has written nothing when its lease ends. Nodes and clients compare against this value, so
-    /// its text must not change.
-    pub(crate) fn lease_ended() -> Self {
-        Self::Overloaded("the request's lease ended before it could run; it was not executed".into())
-    }
-
     /// Returns the error code: the first word of the Redis error reply, and the label under which metrics count it.
     pub fn word(&self) -> &'static str {
         match self {

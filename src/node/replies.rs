@@ -65,16 +65,6 @@ pub(crate) struct StoredReply {
     pub place: Option<Place>,
 }
 
-/// Returns the error for a retry of an applied write whose reply is not known.
-pub(crate) fn reply_lost() -> RequestError {
-    RequestError::Timeout { needed: 0, got: 0, missing: vec!["the reply to the first attempt".into()], mutation: true }
-}
-
-/// Returns the error for a write whose operation ID another write has used.
-pub(crate) fn id_reused() -> RequestError {
-    Failure::Invalid(Invalid::IdReused).into()
-}
-
 impl StoredReply {
     /// Returns the encoded reply, followed by `fingerprint` if there is one.
     pub fn encode(&self, fingerprint: Option<u64>, options: &ShardOptions) -> Bytes {
@@ -84,7 +74,7 @@ impl StoredReply {
         if value.len() as u64 <= options.value_size_max + FRAMING_BYTES {
             return value;
         }
-        encode(&Self { result: Err(reply_lost()), ..*self })
+        encode(&Self { result: Err(RequestError::reply_lost()), ..*self })
     }
 
     /// Like [`Self::encode`], followed by the elements that the write has `popped`, if there are any.
@@ -108,7 +98,11 @@ impl StoredReply {
     pub fn decode(value: &[u8], fingerprint: Option<u64>) -> Option<Self> {
         let Some(own) = fingerprint else { return codec::decode(value, codec::MESSAGE_BYTES_MAX).ok() };
         let (reply, first, _) = Self::decode_whole(value)?;
-        Some(if first == own { reply } else { Self { result: Err(id_reused()), unchanged: true, place: None } })
+        Some(if first == own {
+            reply
+        } else {
+            Self { result: Err(RequestError::id_reused()), unchanged: true, place: None }
+        })
     }
 }
 

@@ -19,6 +19,7 @@ pub(crate) mod feed;
 pub(crate) mod feed_cursor;
 #[doc(hidden)]
 pub(crate) mod flush;
+pub(crate) mod forward;
 pub(crate) mod forwarding;
 pub mod frame;
 pub(crate) mod increments;

@@ -11,6 +11,7 @@ use crate::data::id::OpId;
 use crate::data::op::{Outcome, RequestError};
 use crate::net::entropy;
 use crate::ring::layout::Member;
+use crate::wire::carriers::signal::Signal;
 
 /// The timeout sent to a node is a tenth shorter than the client's wait, so the node's timeout error arrives in time.
 const RETURN_SHARES: u32 = 10;
@@ -39,7 +40,7 @@ impl FailedAttempt {
     /// Describes an attempt that a node, or the client itself, refused.
     pub fn refused(error: RequestError, receipt: Receipt) -> Self {
         let (node_failed, sent) = (is_about_the_node(&error), error.outcome() == Outcome::Unknown);
-        let has_lapsed = error == RequestError::lease_ended();
+        let has_lapsed = error.signal() == Some(Signal::LeaseEnded);
         Self { last: error.to_string(), refused: Some((error, receipt)), node_failed, sent, late: None, has_lapsed }
     }
 

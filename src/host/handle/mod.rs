@@ -50,6 +50,7 @@ use crate::node::shard::ShardStatus;
 use crate::ring::capability::Capability;
 use crate::ring::lanes::LaneMap;
 use crate::ring::view::View;
+use crate::wire::carriers::signal::STARTING;
 use crate::wire::fault::{FaultOrder, FaultStatus};
 use crate::wire::frame::Class;
 use crate::wire::message::Refusal;
@@ -59,10 +60,6 @@ use crate::wire::status::KeyStatus;
 use crate::wire::unit::Envelope;
 
 pub(crate) use machine::MachineStats;
-
-/// The reason given for refusing work before the lanes start. The work is not queued, because it could then run after
-/// its sender had already retried on another node.
-const STARTING: &str = "the node is starting and has not synchronised its clock yet; the request was not executed";
 
 /// The reason given for refusing requests on a node that has not joined the layout yet, or has left it.
 const NOT_IN_LAYOUT: &str = "it has not joined the layout yet, or has left it";

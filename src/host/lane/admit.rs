@@ -21,9 +21,9 @@ use crate::host::request_metrics::{InFlight, RequestMetrics};
 use crate::node::effects::{ClientReply, Effects};
 use crate::node::event::{ClientRequest, Event, Received, ticket_in_call};
 use crate::node::io::Traffic;
-use crate::node::lane::EXPIRED;
 use crate::node::replica::Overlay;
 use crate::storage::StoreError;
+use crate::wire::carriers::signal::QUEUE_EXPIRED;
 use crate::wire::levels::LevelBody;
 use crate::wire::message::{Body, Refusal, Ticket};
 use crate::wire::shard_message::Message;
@@ -353,7 +353,7 @@ impl Lane {
             }
             match has_lapsed {
                 true => client.requester.refuse(RequestError::lease_ended(), now.mono_us),
-                false => self.refuse_client(now, client.requester, EXPIRED),
+                false => self.refuse_client(now, client.requester, QUEUE_EXPIRED),
             }
             return Ok(());
         }
@@ -555,7 +555,7 @@ impl Lane {
         for read in self.admission.large.remove(now.mono_us, is_cancelled) {
             match read {
                 LargeRead::Peer(received) if !received.message.is_forward() => {
-                    self.refuse_peer(received, Refusal::Busy { cause: EXPIRED.into() }, out);
+                    self.refuse_peer(received, Refusal::Busy { cause: QUEUE_EXPIRED.into() }, out);
                 }
                 read => self.refuse_large(now, read, out),
             }

@@ -59,6 +59,7 @@ use crate::node::scheduler::Work;
 use crate::node::shard::Shard;
 use crate::ring::view::View;
 use crate::storage::{Batch, Storage, StoreError};
+use crate::wire::carriers::signal::SHUTTING_DOWN;
 use crate::wire::message::Refusal;
 use crate::wire::shard_message::Message;
 use crate::wire::trace::TracedTicket;
@@ -597,7 +598,7 @@ impl Lane {
             false => RequestError::Stopping { node: node.clone() },
         };
         let mut out = self.core.abandon(clock::now(), error);
-        self.refuse_waiting(&error(false), Refusal::Busy { cause: "the node is shutting down".into() }, &mut out);
+        self.refuse_waiting(&error(false), Refusal::Busy { cause: SHUTTING_DOWN.into() }, &mut out);
         self.flush(out);
     }
 

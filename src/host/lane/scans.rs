@@ -7,9 +7,9 @@ use crate::data::op::{RequestError, ScanRequest};
 use crate::host::reply::ScanReplyTo;
 use crate::node::effects::Effects;
 use crate::node::event::Event;
-use crate::node::lane::EXPIRED;
 use crate::node::replica::Overlay;
 use crate::storage::StoreError;
+use crate::wire::carriers::signal::QUEUE_EXPIRED;
 
 /// The most pages that one lane coordinates at once.
 const PAGES_MAX: usize = 64 << 10;
@@ -59,7 +59,7 @@ impl Lane {
     ) -> Option<(u64, ScanRequest)> {
         let waited_us = reply.waited_us(arrived_us, now.mono_us);
         let cause = if reply.is_gone() || waited_us > 0 && waited_us >= scan.timeout_us {
-            EXPIRED
+            QUEUE_EXPIRED
         } else if self.scans.len().max(self.own_pages.len()) >= PAGES_MAX {
             "too many key scans are running"
         } else {

@@ -6,13 +6,8 @@ use super::request::InFlightRequest;
 use crate::data::consistency::Ack;
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Outcome, RequestError};
-use crate::node::lane::NOT_SENT;
 use crate::ring::view::View;
 use crate::wire::message::Refusal;
-
-/// Parts of the refusals that send a first-owner command to the next owner. Nodes match on them: never change those refusals.
-const NOT_COORDINATING: [&str; 5] =
-    ["the node is starting", "the node is shutting down", "disk is nearly full", "the sender is fenced", NOT_SENT];
 
 impl RequestContext<'_, '_> {
     pub(super) fn unavailable(&self, partition: Partition, needed: u8, expected_acks: &NodeMap<Ack>) -> RequestError {
@@ -65,18 +60,6 @@ pub(super) fn in_doubt(view: &View, running: &InFlightRequest, error: RequestErr
 pub(crate) fn rejected_elsewhere(unresponsive: &str) -> RequestError {
     let missing = vec![format!("{unresponsive} (another node rejected the command)")];
     RequestError::Timeout { needed: 1, got: 0, missing, mutation: true }
-}
-
-/// Returns the error for a write that this node, which is not an owner, has no capacity to store as a hint.
-pub(super) fn hints_full() -> RequestError {
-    RequestError::Overloaded("no room for another hint".into())
-}
-
-/// Returns true for the refusal of an owner that still coordinates other commands, beside which the next owner would be a second
-/// coordinator. That is every `OVERLOADED`, unless its text shows that the node runs no such command for this sender.
-pub(super) fn is_from_busy_owner(error: &RequestError) -> bool {
-    let RequestError::Overloaded(cause) = error else { return false };
-    *error != hints_full() && !NOT_COORDINATING.iter().any(|text| cause.contains(text))
 }
 
 pub(super) fn timeout(
@@ -133,36 +116,14 @@ pub(super) fn refused_among(short: RequestError, refused: RequestError) -> Reque
     }
 }
 
-/// Returns the error for a write that is not repeated, because an earlier attempt may have run and cannot be undone.
-pub(crate) fn attempt_unknown() -> RequestError {
-    let missing = vec!["the outcome of an earlier attempt at an owner that does not answer".into()];
-    RequestError::Timeout { needed: 0, got: 0, missing, mutation: true }
-}
-
-/// Returns the error for a retry that cannot tell the other owners which entries its first attempt has removed.
-pub(crate) fn removals_lost() -> RequestError {
-    let missing = vec!["the list of the entries that the first attempt removed".into()];
-    RequestError::Timeout { needed: 0, got: 0, missing, mutation: true }
-}
-
 /// Returns the error for a retry whose first attempt has left the log, and whose collection is too large to replicate.
 pub(super) fn effect_lost() -> RequestError {
-    let missing = vec!["the list of the entries that the first attempt changed".into()];
-    RequestError::Timeout { needed: 0, got: 0, missing, mutation: true }
+    RequestError::unknown_without("the list of the entries that the first attempt changed")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::lane::{DISK_LOW, EXPIRED};
-
-    #[test]
-    fn an_owner_that_refuses_under_load_still_coordinates() {
-        let is_busy = |cause: &str| is_from_busy_owner(&Refusal::Busy { cause: cause.into() }.error("n1"));
-        assert_eq!([EXPIRED, DISK_LOW, NOT_SENT].map(is_busy), [true, false, false]);
-        assert!(is_from_busy_owner(&RequestError::lease_ended()));
-        assert!(!is_from_busy_owner(&RequestError::Stopping { node: "n1".into() }));
-    }
 
     #[test]
     fn a_quorum_error_gives_the_refusal_and_the_other_missing_replicas() {

@@ -7,7 +7,7 @@ use super::context::RequestContext;
 use super::node_set::NodeMap;
 use super::quorum::Quorum;
 use super::request::{InFlightRequest, Stage};
-use super::write::fallback::{check_reachable, fallbacks_for_down_owners};
+use super::stand_ins::{check_reachable, fallbacks_for_down_owners};
 use super::{ack, owners};
 use crate::data::choices::check_fallback;
 use crate::data::consistency::{Ack, Consistency, Level, Receipt};

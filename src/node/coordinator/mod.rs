@@ -1,22 +1,32 @@
 //! The coordinator runs a client request from admission to reply.
 //!
 //! ```text
-//!             not an owner                       quorum of replies
-//!  request ──────────────> Forwarded ──┐     ┌─> Reading ──> decide ──┬─> (Deduplicating) ─> reply + receipt
-//!     │                                v     │                 │      └─> build delta ─> Replicating ──┘
-//!     └── an owner, or none is up ──> begin ─┴─> Queued        │               │           │     ^
-//!                                      ^                       │               │           └─────┘
-//!                                      └── restart(reason) ────┴───────────────┘     re-timestamp, relocate,
-//!                                                                                    reset counters
+//!              another node coordinates
+//!  admit ──┬─> forwarding ─────────────────────────────────────────────────────────────┐
+//!          │       │ no node answers                        ┌─> Answer ────────────────┤
+//!          │       v                                        │                          v
+//!          └───> Begin ──> read phase ──> Decide ──> merged rows                    Finish ──> reply + receipt
+//!                  ^                        │               │                          ^
+//!                  └──────── Restart ───────┘               └─> Write ──> Replicate ───┘
+//!                                                                          ^     │ later timestamp, other expiry,
+//!                                                                          └─────┘ counters to reset
 //! ```
 //!
-//! A first attempt of `SET` on a plain string skips the read phase. Other writes that do not depend on the stored value
-//! read only the local replica. Writes that must first read other replicas (a *pre-read*) do so concurrently.
-//! `docs/design/write-path.md` and `docs/design/read-path.md` describe both paths with examples.
+//! Start with `life/mod.rs`, which has these steps in one `match`. Each other folder is a part. A part does one step and returns the
+//! next one (`next.rs`). It keeps its state in private fields, and cannot reach that of another part.
 //!
-//! The files in this folder take a request from `admit` to its reply. The subfolders hold its phases (`read`, `write`), the
-//! checks that can replace a read of other replicas (`confirm`), the handling of retries (`retry`), the locks of
-//! transactions and scripts (`unit`), and the leases and relays of forwarded requests (`forwarding`).
+//! | Part | Job | State between requests |
+//! |---|---|---|
+//! | `forwarding` | chooses the node that coordinates, and takes the request there | `Forwarder` |
+//! | `unit` | isolates transactions and scripts | `Units` |
+//! | `confirm` | shows that the local copy is recent enough, which saves reading other replicas | `Confirmer` |
+//! | `read` | reads and merges replicas, for a read or for the *pre-read* of a write | none |
+//! | `retry` | gives a repeated write the effect and the reply of one attempt | `Retries` |
+//! | `write` | plans, stores and replicates a write | `LightWrites`, `ProvisionalWrites` |
+//!
+//! All parts borrow a `RequestContext`, which includes the table of waiting requests (`waiting`). They pass on an `InFlightRequest`
+//! (`request.rs`). The other files in this folder have rules without state that several parts use. For example, `quorum.rs` decides
+//! which replies satisfy a consistency level. `docs/design/write-path.md` and `docs/design/read-path.md` have examples.
 //!
 //! The coordinator names no data type. It decodes the operation once, at admission, and leaves every decision that
 //! depends on the type to `node::types`.
@@ -40,6 +50,8 @@ mod reply;
 mod request;
 mod restart;
 mod retry;
+mod stand_ins;
+mod store;
 pub(crate) mod unit;
 mod waiting;
 pub(crate) mod write;
@@ -67,7 +79,7 @@ use crate::ring::view::View;
 use crate::wire::message::Ticket;
 
 pub(crate) use context::{RequestContext, ShardState};
-pub(crate) use errors::{attempt_unknown, not_in_layout, rejected_elsewhere, removals_lost};
+pub(crate) use errors::{not_in_layout, rejected_elsewhere};
 pub(crate) use life::Lifecycle;
 pub(crate) use life::admit::{Attachment, check_op_id};
 pub(crate) use unit::lock::{LOCK_TIMEOUT_US, waited_too_long};
@@ -105,7 +117,9 @@ const OP_ID_AHEAD_MS: u64 = 1_000;
 const ENTRIES_BYTES_MAX: usize = 16 << 20;
 
 /// The time that a node needs after a stall to read and decrypt the messages that arrived during the stall.
-pub const HEARS_US: u64 = 100_000;
+pub(crate) const STALL_RECOVERY_US: u64 = 100_000;
+#[doc(hidden)]
+pub const HEARS_US: u64 = STALL_RECOVERY_US;
 
 /// A timer that fires this late shows that the node was stalled: its process was stopped, or its machine was suspended.
 const STALL_US: u64 = 100_000;
@@ -265,7 +279,7 @@ impl Coordinator {
             return false;
         };
         self.lifecycle.confirmer.note_interruption(now_us);
-        let stall = Stall { now_us, lost_us: now_us - since_us + HEARS_US, settle_us };
+        let stall = Stall { now_us, lost_us: now_us - since_us + STALL_RECOVERY_US, settle_us };
         let (places, peers) = self.places_mut();
         places.into_iter().for_each(|place| place.postpone(stall, peers));
         true

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use super::context::RequestContext;
 use super::read::decision::Merged;
 use super::read::phase::ReadPhase;
-use super::request::{InFlightRequest, Payload, ProbeState, Stage};
+use super::request::{Corrections, InFlightRequest, Payload, ProbeState, Stage};
 use super::restart::Restart;
 use super::retry::first_reply::Recall;
 use super::unit::lock::Occasion;
@@ -44,8 +44,8 @@ pub(super) enum Next {
     Write(Box<InFlightRequest>, PreRead),
     /// This node has stored a write, and has sent it to no other.
     Stored(StoredWrite),
-    /// A write begins a round of replication, with its reply and the number of its earlier rounds.
-    Replicate(Box<InFlightRequest>, Payload, Reply, u8),
+    /// A write begins a round of replication, after which it gives this reply.
+    Replicate(Box<InFlightRequest>, Payload, Reply, Corrections),
     /// A duplicate has met its level, and fetches the reply of its first attempt.
     Recall(Box<InFlightRequest>, Box<Recall>),
     /// The transaction or script with this ID needs a confirmation of the local copy.

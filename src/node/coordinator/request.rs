@@ -10,6 +10,7 @@ use super::forwarding::has_leases;
 use super::forwarding::inquiry::Inquiry;
 use super::forwarding::lease::Lease;
 use super::lower_level::LowerLevel;
+use super::next::Next;
 use super::node_set::{NodeMap, NodeSet};
 use super::quorum::Quorum;
 use super::read::level::Breadth;
@@ -20,7 +21,7 @@ use super::retry::first_reply::{FirstReply, Recall};
 use super::unit::lock::UnitRole;
 use super::write::counter_reset::Counts;
 use super::write::replicate::is_timestamped;
-use super::{AWAITED_US, OP_ID_AHEAD_MS, Origin, owners};
+use super::{AWAITED_US, OP_ID_AHEAD_MS, Origin, ROUNDS_MAX, owners};
 use crate::data::clock::Hlc;
 use crate::data::consistency::{Ack, Level, Receipt};
 use crate::data::id::{Dot, Incarnation, NodeId, OpId, Partition};
@@ -84,7 +85,7 @@ pub struct InFlightRequest {
     pub paging: Paging,
     pub probe: Probe,
     pub provisional: Provisional,
-    pub counter_reset: CounterReset,
+
     pub unit: UnitRole,
     /// The request's own confirmation. While this is unasked, the request uses that of its transaction or script.
     pub(super) confirmation: Confirmation,
@@ -116,8 +117,6 @@ pub struct Timestamping {
     pub retry_read_is_quorum: bool,
     /// How often the pre-read was repeated because a newer write arrived during it.
     pub rereads: u8,
-    /// The owners that have reported a later timestamp, which the write has then exceeded.
-    pub exceeded: NodeSet,
 }
 
 /// The progress of a request that reads only part of its key.
@@ -180,17 +179,6 @@ pub struct Provisional {
     pub await_all_owners: bool,
     /// For an increment, the provenance that its tally had before. A relocation restores it.
     pub tally_before: Option<Provenance>,
-    /// True if the write was last relocated to the generation of an entry that it has itself replaced.
-    pub has_replaced_anchor: bool,
-}
-
-/// The removal of the increments that a new value replaces.
-#[derive(Default)]
-pub struct CounterReset {
-    /// The increments that the owners held when this write's value reached them.
-    pub counts: Counts,
-    /// True once the extra round of replication that removes the replaced increments has been started.
-    pub applied: bool,
 }
 
 impl InFlightRequest {
@@ -287,15 +275,15 @@ impl InFlightRequest {
     /// Returns true if this write must remove the earlier increments that the owners report in their acknowledgements.
     /// That happens at most once, and never after a pre-read: any increments that the pre-read missed were not yet
     /// acknowledged, or are not part of the reply.
-    pub fn resets_counters(&self) -> bool {
-        !self.counter_reset.applied && !self.timestamping.retry_read_is_quorum && !self.needs.has_pre_read()
+    pub fn resets_counters(&self, so_far: &Corrections) -> bool {
+        !so_far.has_reset_counters && !self.timestamping.retry_read_is_quorum && !self.needs.has_pre_read()
     }
 
     /// Returns true for a `SET` that must still remove the entries of other data types that the owners report. Its
     /// pre-read covers only string rows.
-    pub fn replaces_all(&self) -> bool {
+    pub fn replaces_all(&self, so_far: &Corrections) -> bool {
         let replaces = matches!(self.needs.handling, Handling::Replaces { removes_reported: true, .. });
-        !self.counter_reset.applied && !self.request.mixes && replaces
+        !so_far.has_reset_counters && !self.request.mixes && replaces
     }
 
     /// Returns true if the client may already have a reply from another node, and may have issued a later write.
@@ -370,17 +358,49 @@ pub struct Replicating {
     pub refusers: NodeSet,
     /// The owners at which this round has lost to a later timestamp, each with that timestamp. They do not count.
     pub lost_to: NodeMap<Hlc>,
-    /// How often this write has been replicated again after a correction. It is also set to `ROUNDS_MAX` to forbid any
-    /// further correction of the timestamp or expiry.
-    pub rounds: u8,
+    pub corrections: Corrections,
     pub sync: bool,
     /// Set once the quorum is met: the time until which the coordinator still waits for the remaining owners.
     pub extra_wait_until_us: Option<u64>,
 }
 
+/// What a write carries from one round of replication to the next.
+#[derive(Default)]
+pub struct Corrections {
+    /// How often the write has been replicated again. `ROUNDS_MAX` forbids any further correction of its timestamp or expiry.
+    pub rounds: u8,
+    /// The owners that have reported a later timestamp, which the write has then exceeded.
+    pub exceeded: NodeSet,
+    /// The increments that the owners held when the write's value reached them.
+    pub counts: Counts,
+    /// True once the write needs no further round to remove such increments.
+    pub has_reset_counters: bool,
+    /// True if the write was last relocated to the generation of an entry that it has itself replaced.
+    pub has_replaced_anchor: bool,
+}
+
+impl Corrections {
+    /// Returns the state of a write that keeps its timestamp and its expiry, whatever the owners report.
+    pub(super) fn forbidden() -> Self {
+        Self { rounds: ROUNDS_MAX, ..Self::default() }
+    }
+}
+
 impl Replicating {
+    /// Replicates the payload again, after a correction.
+    pub(super) fn again(self, running: Box<InFlightRequest>) -> Next {
+        let corrections = Corrections { rounds: self.corrections.rounds + 1, ..self.corrections };
+        Next::Replicate(running, self.payload, self.reply, corrections)
+    }
+
     /// Returns a round that has asked no node yet.
-    pub(super) fn new(quorum: Quorum, payload: Payload, reply: Reply, rounds: u8, sync: bool) -> Box<Self> {
+    pub(super) fn new(
+        quorum: Quorum,
+        payload: Payload,
+        reply: Reply,
+        corrections: Corrections,
+        sync: bool,
+    ) -> Box<Self> {
         Box::new(Self {
             quorum,
             payload,
@@ -391,7 +411,7 @@ impl Replicating {
             refused: None,
             refusers: NodeSet::default(),
             lost_to: NodeMap::default(),
-            rounds,
+            corrections,
             sync,
             extra_wait_until_us: None,
         })

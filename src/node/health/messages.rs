@@ -3,6 +3,7 @@
 use crate::data::op::RequestError;
 use crate::node::context::SHARD_TICKET;
 use crate::wire::carriers::probe;
+use crate::wire::carriers::signal::Signal;
 use crate::wire::feed::{Answer, FeedBody};
 use crate::wire::forwarding::{Forwarding, ForwardingBody, Leg};
 use crate::wire::levels::{LevelBody, RecentReply};
@@ -69,7 +70,7 @@ pub(super) fn as_answer(message: &Message) -> Option<Timing> {
             Some(Timing::Indirect)
         }
         _ => match &message.response()?.result {
-            Err(error) if *error == RequestError::lease_ended() => Some(Timing::Indirect),
+            Err(error) if error.signal() == Some(Signal::LeaseEnded) => Some(Timing::Indirect),
             Err(RequestError::Overloaded(_) | RequestError::StoreFailed { .. }) => None,
             _ => Some(Timing::Indirect),
         },

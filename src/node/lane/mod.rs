@@ -25,6 +25,7 @@ use crate::data::clock::Now;
 use crate::data::id::NodeId;
 use crate::data::op::RequestError;
 use crate::storage::StoreError;
+use crate::wire::carriers::signal::{DISK_FULL, NOT_SENT, QUEUE_EXPIRED};
 use crate::wire::forwarding::{Forwarding, ForwardingBody};
 use crate::wire::levels::LevelBody;
 use crate::wire::message::Refusal;
@@ -32,10 +33,6 @@ use crate::wire::peer_frame::PeerFrame;
 use crate::wire::shard_message::Message;
 use parked::Parked;
 
-/// Coordinators match on this text, so it must never change.
-pub(crate) const EXPIRED: &str = "the request expired or was cancelled in the queue; it was not executed";
-pub(super) const DISK_LOW: &str = "the disk is nearly full: free some space";
-pub(super) const NOT_SENT: &str = "the request was not sent";
 /// The most messages, and the most replies, for which a lane keeps memory between its batches.
 const SPARE_ITEMS_MAX: usize = 1_024;
 
@@ -179,7 +176,7 @@ impl Lane {
             Event::Peer(received) => received.message.grows(),
             _ => false,
         };
-        lacks_room.then(|| Obstacle::Refused(Refusal::Busy { cause: DISK_LOW.into() }))
+        lacks_room.then(|| Obstacle::Refused(Refusal::Busy { cause: DISK_FULL.into() }))
     }
 
     /// Passes an event to the shard, or refuses it. An error means that the store failed.
@@ -213,7 +210,7 @@ impl Lane {
             return None;
         }
         *timeout_us = timeout_us.saturating_sub(waited_us);
-        (*timeout_us == 0).then(|| Obstacle::Refused(Refusal::Busy { cause: EXPIRED.into() }))
+        (*timeout_us == 0).then(|| Obstacle::Refused(Refusal::Busy { cause: QUEUE_EXPIRED.into() }))
     }
 
     /// Updates the backlog for a new view, and requests a comparison of cluster records with a peer whose epoch

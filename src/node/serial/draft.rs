@@ -30,7 +30,7 @@ use crate::node::io::Stats;
 use crate::node::replica::garbage::Omit;
 use crate::node::replica::gc::agreed;
 use crate::node::replica::{Overlay, Replica};
-use crate::node::replies::{ReplyRow, StoredReply, reply_lost};
+use crate::node::replies::{ReplyRow, StoredReply};
 use crate::node::types::group::rows::rewind_to_position;
 use crate::ring::capability::Capability;
 use crate::ring::layout::{Layout, Member};
@@ -171,7 +171,7 @@ impl Draft {
     ) -> Result<Option<StoredReply>, StoreError> {
         let mut first = row.read(&self.execute(cx, Request::new(row.key.clone(), Op::Get))?);
         let Some(op_id) = request.op_id.filter(|_| first.is_none()) else { return Ok(first) };
-        let unknown = || StoredReply { result: Err(reply_lost()), unchanged: true, place: None };
+        let unknown = || StoredReply { result: Err(RequestError::reply_lost()), unchanged: true, place: None };
         // An attempt that changed nothing has left a stored reply, but no operation ID.
         if let Some(old) = ReplyRow::of_version_7(request) {
             first = old.read(&self.execute(cx, Request::new(old.key.clone(), Op::Get))?);

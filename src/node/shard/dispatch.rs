@@ -23,6 +23,8 @@ use crate::wire::message::{Body, Fence, Kept, LogRow, PeerMessage, Reading, Refu
 use crate::wire::row_digests::SyncPage;
 
 use super::{Background, Shard, reply};
+use crate::wire::carriers::signal::FENCED;
+use crate::wire::forward::{Extra, Forward};
 
 /// The contents of a [`Body::Repair`] message.
 struct RepairRows {
@@ -70,7 +72,7 @@ impl Shard {
                 out.send_background(from, partition, Body::Fenced { store });
             }
             let name = self.view.name_of(self.options.me);
-            let refusal = Refusal::Busy { cause: "the sender is fenced".to_string() };
+            let refusal = Refusal::Busy { cause: FENCED.into() };
             let refused = message.refused(name, refusal);
             refused.into_iter().for_each(|message| out.send(from, Traffic::Foreground, message));
             return Ok(());
@@ -131,7 +133,7 @@ impl Shard {
             }
             Body::Read { ticket, key, scope, digest, op_id } => {
                 if let Some(op_id) = op_id {
-                    self.coordinator.lifecycle.retries.note_rival(op_id, now.mono_us);
+                    self.coordinator.lifecycle.retries.note_foreign_attempt(op_id, now.mono_us);
                 }
                 let result = Ok(self.serve_read(partition, key, scope, digest, op_id, overlay)?);
                 reply(out, from, partition, Body::ReadReply { ticket, result });
@@ -158,7 +160,7 @@ impl Shard {
                 coordinator.take_tallied(&mut cx, from, ticket, dots)?;
             }
             Body::Forward { ticket, request } => {
-                self.coordinate(now, Origin::Peer { node: from, ticket }, request, Attachment::None, overlay, out)?;
+                self.take_forward(now, from, Forward { ticket, request, extra: Extra::None }, overlay, out)?;
             }
             Body::ForwardReply { ticket, response } => {
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);

@@ -8,6 +8,7 @@ use crate::node::effects::Effects;
 use crate::node::io::RequestTicket;
 use crate::node::replica::Overlay;
 use crate::storage::StoreError;
+use crate::wire::forward::Forward;
 use crate::wire::forwarding::{Forwarding, Leg};
 use crate::wire::message::Ticket;
 
@@ -21,6 +22,21 @@ impl Shard {
     /// Returns true if a forwarded request that could not be sent waits for another way to the same owner.
     pub(crate) fn hold_unsent(&mut self, ticket: Ticket) -> bool {
         self.coordinator.requests().hold_unsent(ticket)
+    }
+
+    #[inline]
+    pub(super) fn take_forward(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        forward: Forward,
+        overlay: &mut Overlay,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
+        let undecided = self.undecided_for_request(now, &forward.request);
+        self.coordinator.lacks_room = !self.has_room;
+        let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
+        coordinator.take_forward(&mut cx, from, forward, undecided)
     }
 
     pub(super) fn handle_forwarding(

@@ -18,6 +18,7 @@ use crate::node::shortcuts::Shortcuts;
 use crate::node::{freshness, probes, serial, session};
 use crate::ring::capability::Capability;
 use crate::storage::StoreError;
+use crate::wire::forward::{Extra, Forward};
 use crate::wire::levels::{AskedOperation, Bounds, LevelBody, LevelMessage, Probe};
 use crate::wire::message::{PeerMessage, Ticket};
 use crate::wire::zone::ZoneBody;
@@ -138,18 +139,12 @@ impl Shard {
                     .with_serial(now, overlay, out, |serial, cx| serial.handle_message(cx, sender, body, has_room));
             }
             LevelBody::Forward { ticket, request, bounds } => {
-                return self.coordinate(
-                    now,
-                    Origin::Peer { node: from, ticket },
-                    *request,
-                    Attachment::Bounds(bounds),
-                    overlay,
-                    out,
-                );
+                let forward = Forward { ticket, request: *request, extra: Extra::Bounds(bounds) };
+                return self.take_forward(now, from, forward, overlay, out);
             }
             LevelBody::VouchedForward { ticket, request, seen } => {
-                let attachment = if epoch == self.view.epoch() { Attachment::Voucher(seen) } else { Attachment::None };
-                return self.coordinate(now, Origin::Peer { node: from, ticket }, *request, attachment, overlay, out);
+                let extra = if epoch == self.view.epoch() { Extra::Voucher(seen) } else { Extra::None };
+                return self.take_forward(now, from, Forward { ticket, request: *request, extra }, overlay, out);
             }
             LevelBody::Flush { id, news } => {
                 return self.with_flushes(now, overlay, out, |flushes, cx| {

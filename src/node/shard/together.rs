@@ -4,9 +4,9 @@ use super::{Shard, reply};
 use crate::data::clock::Now;
 use crate::data::id::{NodeId, Partition};
 use crate::node::effects::Effects;
-use crate::node::lane::DISK_LOW;
 use crate::node::replica::Overlay;
 use crate::storage::StoreError;
+use crate::wire::carriers::signal::DISK_FULL;
 use crate::wire::message::{Body, PeerMessage, Refusal};
 use crate::wire::together::Together;
 
@@ -29,7 +29,7 @@ impl Shard {
             let message = PeerMessage { partition, body };
             if self.has_room || !message.body.grows() {
                 self.handle_message(now, from, Box::new(message), overlay, out)?;
-            } else if let Some(refusal) = message.refused("", Refusal::Busy { cause: DISK_LOW.into() }) {
+            } else if let Some(refusal) = message.refused("", Refusal::Busy { cause: DISK_FULL.into() }) {
                 reply(out, from, partition, refusal.body);
             }
         }

@@ -2,7 +2,7 @@
 //!
 //! The leader may have acknowledged that write. Every majority includes an owner that has accepted it, so a plain quorum
 //! read or write finds it as long as that owner waits for the decision. This file holds back the messages of other
-//! coordinators, and key scans. `coordinator::decision` holds back the requests that this node coordinates.
+//! coordinators, and key scans. `coordinator::waiting::serial_decision` holds back the requests that this node coordinates.
 
 use super::Shard;
 use super::scans::OwnRead;

@@ -3,8 +3,8 @@
 use super::*;
 use crate::data::consistency::Level;
 use crate::data::decimal::Decimal;
+use crate::data::op::RequestError;
 use crate::node::replica::RECENT_US;
-use crate::node::replies::reply_lost;
 use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
 
 /// Starts a write at `all` that only the second fallback node can complete.
@@ -139,7 +139,7 @@ fn the_retry_of_an_overwritten_swap_gets_its_reply_from_cluster_version_7() {
         let first = cluster.request("k", swap("new"), Consistency::ONE);
         let reply = cluster.call(0, first.clone(), Terms::default()).0.result.unwrap();
         cluster.run(0, "k", put("last"));
-        let expected = if version < SNAPSHOTS_VERSION { Err(reply_lost()) } else { Ok(reply) };
+        let expected = if version < SNAPSHOTS_VERSION { Err(RequestError::reply_lost()) } else { Ok(reply) };
         assert_eq!(cluster.call(1, Request { fresh: false, ..first }, Terms::default()).0.result, expected);
         assert_eq!(cluster.run(0, "k", Op::Get), text("last"));
     }

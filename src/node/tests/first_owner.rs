@@ -110,7 +110,7 @@ fn a_rejection_reaches_the_client_once_the_silent_first_owner_answers() {
         (0..1_500).for_each(|_| cluster.tick(1));
         assert!(cluster.count("forward_retries_total") > 0);
         cluster.cut.clear();
-        assert_eq!(cluster.answer(ticket).0.result, Err(crate::node::replies::id_reused()), "{node} {lost:?}");
+        assert_eq!(cluster.answer(ticket).0.result, Err(RequestError::id_reused()), "{node} {lost:?}");
     }
 }
 

@@ -3,7 +3,7 @@
 use super::*;
 use crate::data::consistency::Level;
 use crate::data::op::DeadlineCondition;
-use crate::node::lane::EXPIRED;
+use crate::wire::carriers::signal::QUEUE_EXPIRED;
 
 /// Returns a cluster with a fallback node, in which only requests move data, and a `SET` of 8 MiB with the reply that reads it.
 fn large_set() -> (Cluster, Request, Reply) {
@@ -126,7 +126,7 @@ fn expire_reads(cluster: &mut Cluster) -> usize {
     for ((at_us, _), (node, event)) in std::mem::take(&mut cluster.queue) {
         match event {
             Some(Event::Peer(Received { epoch, message, .. })) if matches!(message.body(), Some(Body::Read { .. })) => {
-                let message = message.refused("peer", Refusal::Busy { cause: EXPIRED.into() }).unwrap();
+                let message = message.refused("peer", Refusal::Busy { cause: QUEUE_EXPIRED.into() }).unwrap();
                 let refusal = Received { from: cluster.nodes[node].0, epoch, arrived_us: 0, message };
                 cluster.schedule(at_us, 0, Some(Event::Peer(refusal)));
                 count += 1;

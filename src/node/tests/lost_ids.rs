@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::data::decimal::Decimal;
-use crate::node::replies::reply_lost;
+use crate::data::op::RequestError;
 use crate::ring::record::RECORD_VERSION;
 use crate::wire::message::Refusal;
 
@@ -115,6 +115,6 @@ fn a_retry_that_reaches_no_owner_after_the_handoff_claims_no_copy() {
         cluster.unreachable = vec![0, 1, 2];
         [3, 4].into_iter().for_each(|node| cluster.show_up(node, |other| other >= 3));
         let (response, _) = cluster.call(4, Request { fresh: false, ..first }, Terms::default());
-        assert_eq!(response.result, Err(reply_lost()), "{op:?} in version {version}: {response:?}");
+        assert_eq!(response.result, Err(RequestError::reply_lost()), "{op:?} in version {version}: {response:?}");
     }
 }

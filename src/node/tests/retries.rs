@@ -7,13 +7,12 @@ use crate::data::decimal::Decimal;
 use crate::data::id::{OpId, Partition};
 use crate::data::list::{End, ListOp};
 use crate::data::mutation::Mutation;
-use crate::data::op::{Condition, Key, Kind, Op, Reply, Request, ScanRequest, SetExpiry};
+use crate::data::op::{Condition, Key, Kind, Op, Reply, Request, RequestError, ScanRequest, SetExpiry};
 use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
 use crate::data::terms::Terms;
 use crate::node::hints::inspect_hint;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
-use crate::node::replies::id_reused;
 use crate::storage::{Space, Storage};
 
 fn increment() -> Op {
@@ -133,7 +132,7 @@ fn a_write_under_the_id_of_another_is_refused() {
                 let others = others.into_iter().filter(|other| *other != op).map(|op| Request { op, ..first.clone() });
                 for other in others.chain([Request { key: Key::new("k2"), ..first.clone() }]) {
                     let result = cluster.call(1, other.clone(), terms.clone()).0.result;
-                    assert_eq!(result, Err(id_reused()), "{other:?} after {op:?}, {terms:?}");
+                    assert_eq!(result, Err(RequestError::id_reused()), "{other:?} after {op:?}, {terms:?}");
                 }
                 assert_eq!(cluster.call(2, first.clone(), terms.clone()).0.result, reply, "{op:?}");
             }

@@ -33,8 +33,7 @@ use super::super::world::World;
 use crate::data::consistency::Level;
 use crate::data::op::RequestError;
 use crate::data::rerun::Rerun;
-use crate::node::coordinator::{plan, rejected_elsewhere, removals_lost};
-use crate::node::replies::reply_lost;
+use crate::node::coordinator::{plan, rejected_elsewhere};
 use crate::ring::capability::Capability;
 use crate::sim::exemption::Exemption;
 use crate::wire::carriers::op::Decoded;
@@ -82,18 +81,19 @@ pub(crate) fn check(
     let is_owner = |node: usize| view.is_owner(partition, world.nodes[node].id);
     let misses_owner = (0..world.nodes.len()).any(|node| is_owner(node) && !reachable.contains(&node));
     let misses_coordinator = world.ghost.minted(call.op_id()).any(|(_, node)| !world.is_reachable(at, node));
-    if world.exempts(Exemption::FirstReplyMissing, call, misses_coordinator && *error == reply_lost()) {
+    if world.exempts(Exemption::FirstReplyMissing, call, misses_coordinator && *error == RequestError::reply_lost()) {
         return Ok(());
     }
     let has_unstored_reply = !view.has(Capability::StoredReplies) && world.ghost.minted(call.op_id()).next().is_some();
-    if world.exempts(Exemption::OldVersion, call, has_unstored_reply && *error == reply_lost()) {
+    if world.exempts(Exemption::OldVersion, call, has_unstored_reply && *error == RequestError::reply_lost()) {
         return Ok(());
     }
     // A fallback node has no log: after the handoff, it keeps only the ID of a write that it coordinated.
     let reaches_coordinator = world.ghost.minted(call.op_id()).any(|(_, node)| reachable.contains(&node));
     let reaches_owner = reachable.iter().any(|node| is_owner(*node));
     let may_lack_log = run.log_entries_max != u64::MAX || reaches_coordinator && !reaches_owner;
-    let lacks_first_attempt = *error == reply_lost() || *error == removals_lost() && may_lack_log;
+    let lacks_first_attempt =
+        *error == RequestError::reply_lost() || *error == RequestError::removals_lost() && may_lack_log;
     if world.exempts(Exemption::FirstReplyMissing, call, misses_owner && lacks_first_attempt) {
         return Ok(());
     }

@@ -11,10 +11,9 @@
 
 use super::receipts;
 use crate::data::consistency::Level;
-use crate::data::op::{Op, Response};
+use crate::data::op::{Op, RequestError, Response};
 use crate::data::terms::Proof;
 use crate::data::token::KeyGroup;
-use crate::node::replies::reply_lost;
 use crate::sim::exemption::Exemption;
 use crate::sim::history::Call;
 use crate::sim::level_load::has_clock_leap;
@@ -49,7 +48,7 @@ impl Sent<'_> {
             return fail("progress", "reaches a majority, but does not answer in time");
         }
         if self.level.is_serial
-            && self.response.result == Err(reply_lost())
+            && self.response.result == Err(RequestError::reply_lost())
             && !self.meets_wrong_clock(world)
             && !self.may_be_resent(world)
         {

@@ -3,7 +3,7 @@
 use super::events::Event;
 use super::{HOUR_MS, World};
 use crate::data::id::mix64;
-use crate::node::coordinator::HEARS_US;
+use crate::node::coordinator::STALL_RECOVERY_US;
 use crate::node::event::{Event as Input, News};
 use crate::node::last_stop::{RESTART_MS_MAX, StopMark};
 use crate::node::shard::Shard;
@@ -61,7 +61,7 @@ impl World {
                     let held = &mut self.nodes[node];
                     held.paused_until = held.paused_until.max(until);
                     for due in held.pending_requests.values_mut() {
-                        *due += for_us + HEARS_US;
+                        *due += for_us + STALL_RECOVERY_US;
                     }
                     let process = held.process;
                     self.after(for_us, Event::Resume { node, process });

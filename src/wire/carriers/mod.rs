@@ -22,6 +22,7 @@
 //! | `probe` | a probe of a peer's health | `Body::AskTallied` without operation IDs |
 //! | `discovery` | a member has named RESP ports to a client | `Question::Subscribers` for no pattern |
 //! | `error` | a denial, a feature that is not finalized, or invalid input | the text of `RequestError::BadConsistency` |
+//! | `signal` | a reason to repeat a request, or to send it to another node | the text of `RequestError::Overloaded` or `Timeout` |
 
 pub(crate) mod abridged;
 mod attempt;
@@ -37,5 +38,6 @@ pub(crate) mod reply;
 mod resets;
 pub(crate) mod scan;
 pub(crate) mod scope;
+pub(crate) mod signal;
 pub(crate) mod stretch;
 mod unit;

@@ -8,21 +8,20 @@ use super::copies::sequence_of;
 use super::inquiry::{Abandoned, Inquiry, take_inquiry_reply};
 use super::lease::{LEASE_MAX_US, Lease, is_leased, with_place};
 use super::reach::{Reach, takeover_us};
-use super::send::{Affinity, UNRESPONSIVE_US, reads_one_replica, send_forward, unpark_forwarded};
-use super::succession::{POLL_MS, passed_on};
+use super::route::{Affinity, UNRESPONSIVE_US, reads_one_replica};
+use super::send::{send_forward, unpark_forwarded};
+use super::succession::POLL_MS;
 use super::{CHECK_US, Forwarder, Way};
 use crate::data::id::NodeId;
 use crate::data::op::{RequestError, Response};
 use crate::data::rerun::Rerun;
 use crate::node::coordinator::context::RequestContext;
-use crate::node::coordinator::errors::is_from_busy_owner;
-use crate::node::coordinator::life::admit::is_at_limit;
 use crate::node::coordinator::next::{Gate, Next, Step};
 use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::node::coordinator::unit::bundle::HEARD_US;
-use crate::node::coordinator::unit::lock::is_still_waiting;
 use crate::storage::StoreError;
+use crate::wire::carriers::signal::Signal;
 use crate::wire::forwarding::{ForwardingBody, Relayed};
 use crate::wire::message::Ticket;
 
@@ -400,29 +399,27 @@ impl Forwarder {
         }
         let seeks_first_owner = running.attempt.is_bound() && running.lock_id().is_none();
         let attempt = &mut running.attempt;
+        let signal = response.signal();
         match &response.result {
-            Err(error) if *error == RequestError::lease_ended() && attempt.resends < RESENDS_MAX => {
+            Err(_) if signal == Some(Signal::LeaseEnded) && attempt.resends < RESENDS_MAX => {
                 attempt.resends += 1;
                 attempt.lapses += u8::from(attempt.may_have_run());
                 self.forward_again(cx, running).map(Break)
             }
             // The request is held, and routed again when this node may have learned the new order too.
-            Err(error) if *error == passed_on() => {
+            Err(_) if signal == Some(Signal::PassedOn) => {
                 *attempt = Attempt { rule: Rule::Bound, ..Attempt::default() };
                 running.wake_us = running.deadline_us.min(cx.now.mono_us + POLL_MS * 1_000);
                 Ok(Break(Next::Wait(ticket, running)))
             }
             // The owner's lane may have refused one copy while the other runs, so the request leaves as if it were unanswered.
-            Err(
-                error
-                @ (RequestError::Overloaded(_) | RequestError::Stopping { .. } | RequestError::StoreFailed { .. }),
-            ) if attempt.progress == Progress::Copied
-                && !running.needs.is_read()
-                && !is_still_waiting(error)
-                && !is_at_limit(error) =>
+            Err(RequestError::Overloaded(_) | RequestError::Stopping { .. } | RequestError::StoreFailed { .. })
+                if attempt.progress == Progress::Copied
+                    && !running.needs.is_read()
+                    && !matches!(signal, Some(Signal::StillWaiting | Signal::AtLimit)) =>
             {
                 // A busy first owner keeps the request, and answers its next copy.
-                if !(seeks_first_owner && is_from_busy_owner(error)) {
+                if !(seeks_first_owner && signal.is_some_and(Signal::is_from_busy_owner)) {
                     (attempt.rule, attempt.until_us) = (Rule::Free, cx.now.mono_us);
                 }
                 Ok(Break(Next::Wait(ticket, running)))

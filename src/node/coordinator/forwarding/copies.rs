@@ -14,7 +14,7 @@ use crate::node::coordinator::request::InFlightRequest;
 use crate::node::coordinator::write::light_write::promote_light_writes;
 use crate::node::effects::Effects;
 use crate::node::io::ShardOptions;
-use crate::node::lane::DISK_LOW;
+use crate::wire::carriers::signal::DISK_FULL;
 use crate::wire::forwarding::{ForwardingBody, Relayed};
 use crate::wire::levels::LevelBody;
 use crate::wire::message::{Body, Ticket};
@@ -72,7 +72,8 @@ pub(in crate::node::coordinator) struct ForwardDedup {
 /// The fate of a relayed request or a copy.
 #[allow(clippy::large_enum_variant)]
 pub(in crate::node::coordinator) enum Arrival {
-    New(Origin),
+    /// The request starts, as one from this node.
+    New(NodeId),
     /// The request must not start. If its original is stuck, that one continues.
     Known(Next),
 }
@@ -130,11 +131,11 @@ impl Forwarder {
         if may_have_run {
             return Arrival::Known(self.answer_copy(cx, way, ticket));
         } else if cx.lacks_room && request.op.asks_for_room() {
-            let result = Err(RequestError::Overloaded(format!("{}: {DISK_LOW}", cx.view.name_of(cx.options.me))));
+            let result = Err(RequestError::Overloaded(format!("{}: {DISK_FULL}", cx.view.name_of(cx.options.me))));
             push_answer(cx.out, origin, way.partition, Response { result, receipt: Default::default() });
             return Arrival::Known(Next::Done);
         }
-        Arrival::New(origin)
+        Arrival::New(way.peer)
     }
 
     /// Records that a copy has been handled, so that its original does not run if it arrives later.
@@ -196,7 +197,7 @@ impl Forwarder {
 mod tests {
     use super::super::lease::Lease;
     use super::*;
-    use crate::node::coordinator::expiry;
+    use crate::node::coordinator::forwarding::expiry;
 
     #[test]
     fn no_two_lanes_forward_under_one_ticket() {

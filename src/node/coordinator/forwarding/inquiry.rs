@@ -17,6 +17,7 @@ use crate::node::coordinator::next::{Gate, Next, Step};
 use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::storage::StoreError;
+use crate::wire::carriers::signal::Signal;
 use crate::wire::message::Ticket;
 
 /// The only attempt of a write whose outcome is unknown. Its lease has ended.
@@ -134,7 +135,7 @@ pub(in crate::node::coordinator) fn rules_out_write(error: &RequestError) -> boo
     match error {
         // A node may refuse one copy with these errors while another copy runs.
         RequestError::Protocol(_) | RequestError::CollectionTooLarge { entries: 0, .. } => false,
-        RequestError::Overloaded(_) => *error == RequestError::lease_ended(),
+        RequestError::Overloaded(_) => error.signal() == Some(Signal::LeaseEnded),
         RequestError::Timeout { .. } | RequestError::Unavailable { .. } => error.outcome() == Outcome::NotApplied,
         _ => is_rejection(error),
     }

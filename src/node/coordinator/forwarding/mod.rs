@@ -1,7 +1,12 @@
-//! Takes a forwarded request to its owner and back, from cluster version 9. `docs/design/forwarding.md` describes the rules.
+//! Takes a request to the node that coordinates it, and the reply back. `docs/design/forwarding.md` describes the rules.
 //!
 //! | Module | Side | Job |
 //! |---|---|---|
+//! | `route` | sender | chooses the coordinator |
+//! | `send` | sender | forwards a request, takes the reply, and tries the next node after a refusal |
+//! | `units` | sender | keeps a transaction or script at the node that has its lock |
+//! | `expiry` | sender | limits an attempt below cluster version 9, which has no leases |
+//! | `unanswered_increments` | sender | makes an owner keep the ID of an increment whose reply was lost |
 //! | `attempt` | sender | sends a request, renews its lease, and decides when to leave the owner |
 //! | `clocks` | sender | reads the peers' clocks, on which it states the leases |
 //! | `reach` | sender | looks for a relay to a silent first owner, and decides on the takeover |
@@ -9,6 +14,8 @@
 //! | `inquiry` | sender | asks a silent owner for the outcome of a write that the next coordinator has rejected |
 //! | `lease` | owner | knows until when each sender waits |
 //! | `copies` | owner | runs a request once although it arrives on two paths, and answers on both |
+//! | `client` | owner | applies the lease that a Rust client has granted |
+//! | `succession` | owner | passes the role of the first owner on when a node begins or ceases to yield |
 
 pub(super) mod attempt;
 pub(super) mod client;
@@ -19,7 +26,8 @@ pub(super) mod expiry;
 pub(super) mod inquiry;
 pub(super) mod lease;
 mod reach;
-pub(super) mod send;
+pub(super) mod route;
+mod send;
 pub(super) mod succession;
 pub(super) mod unanswered_increments;
 mod units;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::detours::Detours;
-use super::send::UNRESPONSIVE_US;
+use super::route::UNRESPONSIVE_US;
 use super::{CHECK_US, Forwarder, Way, has_leases};
 use crate::data::id::{NodeId, Partition};
 use crate::node::coordinator::context::RequestContext;

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::Forwarder;
 use super::lease::stated_place;
-use super::send::{Affinity, UNRESPONSIVE_US};
+use super::route::{Affinity, UNRESPONSIVE_US};
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, Reply, RequestError};
 use crate::node::coordinator::Origin;
@@ -79,11 +79,6 @@ impl Successions {
         self.ends_us = self.ends_us.max(until_us);
         self.predecessors.insert(place, Predecessor { keys, until_us });
     }
-}
-
-/// Returns the refusal after which the sender routes its command again. Nodes match on the text: never change it.
-pub(in crate::node::coordinator) fn passed_on() -> RequestError {
-    RequestError::Overloaded("another owner now coordinates the key".into())
 }
 
 fn hash(key: &Key) -> u64 {
@@ -268,7 +263,7 @@ impl Forwarder {
                 if let Some(first) = order.first() {
                     cx.peers.expect(*first, partition, now_us);
                 }
-                Next::Finish(running, Err(passed_on()))
+                Next::Finish(running, Err(RequestError::passed_on()))
             } else if has_successor
                 && !running.attempt.has_begun()
                 && let Some(to) = self.route(cx, &running, &NodeSet::default())?

@@ -15,9 +15,9 @@ use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::next::{Next, Step};
 use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
+use crate::node::coordinator::stand_ins::check_reachable;
 use crate::node::coordinator::unit::bundle::HEARD_US;
 use crate::node::coordinator::unit::lock::waited_too_long;
-use crate::node::coordinator::write::fallback::check_reachable;
 use crate::node::injected_bugs::InjectedBug;
 use crate::wire::bundle::{Bundle, Decline, Turn, Verdict};
 use crate::wire::unit::{Action, LockId};
@@ -101,8 +101,7 @@ impl Forwarder {
             check_reachable(cx, running)?;
         }
         if self.other_grantor(cx, running, &NodeSet::default()).is_some() {
-            let name = cx.view.name_of(cx.options.me);
-            return Err(RequestError::Overloaded(format!("{name} grants no locks while its disk is nearly full")));
+            return Err(RequestError::grants_no_locks(cx.view.name_of(cx.options.me)));
         }
         Ok(())
     }

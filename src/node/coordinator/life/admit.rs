@@ -22,7 +22,7 @@ use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::read::level::Breadth;
 use crate::node::coordinator::reply::push_answer;
 use crate::node::coordinator::request::{
-    CounterReset, InFlightRequest, Paging, Probe, Provisional, Stage, Timestamping, orders_writes,
+    InFlightRequest, Paging, Probe, Provisional, Stage, Timestamping, orders_writes,
 };
 use crate::node::coordinator::retry::attempts::Earlier;
 use crate::node::coordinator::unit::lock::UnitRole;
@@ -39,9 +39,6 @@ use crate::wire::unit::Action;
 /// may have waited in a queue or on a stalled node while another coordinator ran it. The value is shorter than any
 /// retry interval. Half of the request's timeout is used if that is less. An exclusive lease replaces this limit.
 const FRESH_MAX_MS: u64 = 200;
-
-/// The end of the error text of a shard at its limit of requests. Nodes match on it: never change it.
-const IN_FLIGHT: &str = "requests are in flight";
 
 /// What arrives with a request.
 pub(crate) enum Attachment {
@@ -99,7 +96,7 @@ impl InFlightRequest {
             paging: Paging::default(),
             probe: Probe { numeric_recheck, ..Probe::default() },
             provisional: Provisional::default(),
-            counter_reset: CounterReset::default(),
+
             unit: UnitRole::new(action),
             confirmation: Confirmation::Unasked,
             confirmed: None,
@@ -278,15 +275,10 @@ impl Lifecycle {
         check_op_id(options, request, cx.now.wall_ms)?;
         let under_way = cx.requests.count() + cx.light_writes.count() + self.confirmer.rounds().count();
         if under_way >= options.requests_max {
-            return Err(RequestError::Overloaded(format!("{under_way} {IN_FLIGHT}")));
+            return Err(RequestError::at_limit(under_way));
         }
         Ok(())
     }
-}
-
-/// Returns true for the refusal of a shard that is at its limit of requests, and so still coordinates others.
-pub(in crate::node::coordinator) fn is_at_limit(error: &RequestError) -> bool {
-    matches!(error, RequestError::Overloaded(cause) if cause.ends_with(IN_FLIGHT))
 }
 
 /// Rejects an operation ID that is outside the deduplication window, because no replica remembers its outcome.

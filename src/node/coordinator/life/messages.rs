@@ -5,6 +5,7 @@ use super::admit::Attachment;
 use crate::data::id::{Dot, NodeId, OpId, Partition};
 use crate::data::op::Response;
 use crate::data::terms::Proof;
+use crate::node::coordinator::Origin;
 use crate::node::coordinator::confirm::OwnerReply;
 use crate::node::coordinator::confirm::round::Round;
 use crate::node::coordinator::context::RequestContext;
@@ -18,6 +19,7 @@ use crate::node::coordinator::retry::first_reply::continue_recall;
 use crate::node::coordinator::write::light_write::take_light_ack;
 use crate::node::coordinator::write::replicate::take_ack;
 use crate::storage::StoreError;
+use crate::wire::forward::{Extra, Forward};
 use crate::wire::forwarding::{Forwarding, ForwardingBody};
 use crate::wire::levels::{EarlyReply, LevelBody, ProbeReply, RecentReply};
 use crate::wire::message::{Kept, Reading, Refusal, Ticket};
@@ -37,6 +39,23 @@ impl Lifecycle {
         let stage = std::mem::replace(&mut running.stage, Stage::Starting);
         let next = step(self, cx, running, stage)?;
         self.follow(cx, next)
+    }
+
+    /// Starts a request that the node `from` has forwarded. `undecided` is as in [`Self::start`].
+    #[inline]
+    pub(crate) fn take_forward(
+        &mut self,
+        cx: &mut RequestContext,
+        from: NodeId,
+        forward: Forward,
+        undecided: Option<u64>,
+    ) -> Handled {
+        let attachment = match forward.extra {
+            Extra::None => Attachment::None,
+            Extra::Bounds(bounds) => Attachment::Bounds(bounds),
+            Extra::Voucher(seen) => Attachment::Voucher(seen),
+        };
+        self.start(cx, Origin::Peer { node: from, ticket: forward.ticket }, forward.request, attachment, undecided)
     }
 
     pub(crate) fn take_read_reply(
@@ -155,10 +174,7 @@ impl Lifecycle {
             Some((way, ForwardingBody::Request(relayed))) => {
                 let copy = relayed.original_us.map(|_| way.id_of(&relayed));
                 match self.forwarder.accept_relayed(cx, way, &relayed) {
-                    Arrival::New(origin) => {
-                        let attachment = relayed.bounds.map_or(Attachment::None, Attachment::Bounds);
-                        self.start(cx, origin, relayed.request, attachment, undecided)?;
-                    }
+                    Arrival::New(from) => self.take_forward(cx, from, Forward::from(*relayed), undecided)?,
                     Arrival::Known(next) => self.follow(cx, next)?,
                 }
                 copy.into_iter().for_each(|id| self.forwarder.note_copy(id, cx.now.mono_us));

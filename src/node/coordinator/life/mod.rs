@@ -28,7 +28,7 @@ use super::errors::in_doubt;
 use super::forwarding::Forwarder;
 use super::forwarding::inquiry::{pass_inquiry, rules_out_write};
 use super::forwarding::lease::Lease;
-use super::forwarding::send::is_outsider;
+use super::forwarding::route::is_outsider;
 use super::next::{Next, Step, pass};
 use super::node_set::NodeSet;
 use super::read::finish::{answer, end_reading, prepare_write};
@@ -36,13 +36,14 @@ use super::read::gather::start_reading;
 use super::read::level::Breadth;
 use super::read::phase::ReadPhase;
 use super::reply::{push_answer, push_proven};
-use super::request::{InFlightRequest, Payload, Stage};
+use super::request::{Corrections, InFlightRequest, Payload, Stage};
 use super::restart::Restart;
 use super::retry::Retries;
 use super::retry::attempts::marker;
 use super::retry::counter_dedup::dedup_and_answer;
 use super::retry::duplicate::{pass_earlier_attempt, replicate_duplicate};
 use super::retry::first_reply::{keep_first_reply, recall_reply};
+use super::stand_ins::check_reachable;
 use super::unit::Units;
 use super::unit::bundle::Replication;
 use super::unit::lock::{DONE, Occasion, Part};
@@ -50,7 +51,6 @@ use super::unit::trial::{Done, Runner, try_bundle};
 use super::waiting::key_lock::await_key;
 use super::waiting::serial_decision::pass_decision;
 use super::write::build::{Change, PreRead, StoredWrite, plan_write, store_expiring_rows, store_write};
-use super::write::fallback::check_reachable;
 use super::write::replicate::replicate;
 use super::{Origin, ROUNDS_MAX, missing};
 use crate::data::op::{Outcome, Reply, Request, RequestError, Response};
@@ -109,12 +109,12 @@ impl Lifecycle {
                 Next::Write(running, rows) => self.write(cx, running, rows)?,
                 Next::Stored(write) if write.running.unit.part == Part::Tried => Next::Tried(Done::Stored(write)),
                 Next::Stored(write) => self.publish(cx, write)?,
-                Next::Replicate(mut running, mut payload, reply, rounds) => {
+                Next::Replicate(mut running, mut payload, reply, corrections) => {
                     running.note_written(cx, &payload);
                     if let Some(keeping) = running.reply_keeping(cx) {
-                        keep_first_reply(cx, &mut running, &mut payload, keeping, &reply, rounds)?;
+                        keep_first_reply(cx, &mut running, &mut payload, keeping, &reply, corrections.rounds)?;
                     }
-                    replicate(cx, running, payload, reply, rounds)?
+                    replicate(cx, running, payload, reply, corrections)?
                 }
                 Next::Recall(running, recall) => recall_reply(cx, running, recall)?,
                 Next::Confirm(running, unit, occasion) => self.confirm_unit(cx, running, unit, occasion)?,
@@ -224,7 +224,7 @@ impl Lifecycle {
             Change::New(delta, object) => (delta, object),
             Change::None(payload) => {
                 self.release_key(cx, &mut running)?;
-                return Ok(Next::Replicate(running, payload, reply, 0));
+                return Ok(Next::Replicate(running, payload, reply, Corrections::default()));
             }
         };
         self.retries.note_removal(cx, &mut running, &delta, &object)?;
@@ -232,10 +232,12 @@ impl Lifecycle {
         self.release_key(cx, &mut running)?;
         // A confirmed write gets no correction rounds. Any write that the owners report is concurrent with it, and
         // later commands may already depend on it.
-        let rounds = if running.confirmed.is_some() { ROUNDS_MAX } else { 0 };
-        running.counter_reset.applied |= running.confirmed.is_some();
+        let corrections = match running.confirmed {
+            Some(_) => Corrections { has_reset_counters: true, ..Corrections::forbidden() },
+            None => Corrections::default(),
+        };
         self.confirmer.answer_early(cx, &running, &delta, &reply);
-        Ok(Next::Replicate(running, Payload::Delta(Arc::new(delta)), reply, rounds))
+        Ok(Next::Replicate(running, Payload::Delta(Arc::new(delta)), reply, corrections))
     }
 
     /// Starts a request that has written nothing again at its fallback level.

@@ -21,12 +21,11 @@ use crate::node::coordinator::node_set::{NodeMap, NodeSet};
 use crate::node::coordinator::quorum::Quorum;
 use crate::node::coordinator::request::{InFlightRequest, ProbeState, REPLY_WAIT_MIN_US, Stage};
 use crate::node::coordinator::restart::Restart;
+use crate::node::coordinator::stand_ins::{check_reachable, fallback_candidates};
 use crate::node::coordinator::waiting::key_lock::await_key;
 use crate::node::coordinator::write::build::PreRead;
-use crate::node::coordinator::write::fallback::{check_reachable, fallback_candidates};
 use crate::node::coordinator::{ENTRIES_BYTES_MAX, ack, owners};
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::lane::EXPIRED;
 use crate::node::replica::garbage::Omit;
 use crate::node::replica::read;
 use crate::node::session::Demand;
@@ -485,7 +484,7 @@ pub(in crate::node::coordinator) fn take_reading(
         return Ok(running.wait_in(Stage::Reading(reads), ticket));
     };
     // A replica does not know the request's timeout, so it queues a large read only for a fixed time. It has not failed.
-    if matches!(&result, Err(Refusal::Busy { cause }) if cause == EXPIRED) && !running.is_cancelled_read() {
+    if result.as_ref().is_err_and(Refusal::has_expired_in_queue) && !running.is_cancelled_read() {
         send_read(cx, from, ticket, &running, &reads, None);
         return Ok(running.wait_in(Stage::Reading(reads), ticket));
     }

@@ -6,6 +6,7 @@
 //!
 //! `ranges` runs several read phases for a part of an ordered collection, and `count` answers from a cached count.
 //! `emptying` finds out whether a removal leaves its key empty, and `abridged` reads a key without its garbage.
+//! `silence` handles replicas that do not answer, and `circle` the search of a `DEL` for a string that it may have missed.
 
 mod abridged;
 mod circle;

@@ -16,10 +16,8 @@ use crate::data::rerun::Rerun;
 use crate::data::row::{Put, Row};
 use crate::node::coordinator::AWAITED_US;
 use crate::node::coordinator::context::RequestContext;
-use crate::node::coordinator::errors::attempt_unknown;
 use crate::node::coordinator::request::InFlightRequest;
-use crate::node::coordinator::write::build::store_locally;
-use crate::node::coordinator::write::replicate::{encode_for_batch, send_to_owner};
+use crate::node::coordinator::store::{encode_for_batch, send_to_owner, spread, store_locally};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
 use crate::ring::capability::Capability;
@@ -132,7 +130,7 @@ pub(in crate::node::coordinator) fn marker(
         if is_clients && (request.alike && is_alone || count >= CLIENT_MARKERS_MAX) {
             return Ok(None);
         } else if count >= MARKERS_MAX {
-            return Err(attempt_unknown());
+            return Err(RequestError::attempt_unknown());
         }
     }
     let window_ms = if request.remember { cx.options.op_id_window_ms } else { cx.options.settle_us / 1_000 };
@@ -156,20 +154,4 @@ pub(super) fn mark_found_attempt(
     let plan = |mint: &mut DotAllocator| vec![Marker { winner, ..marker }.mutation(mint)];
     let delta = cx.replica.build_delta_at(cx.overlay, cx.now, began, key, None, false, Hlc(0), plan)?;
     spread(cx, running, delta)
-}
-
-/// Stores a delta that accompanies the request's write, and sends it to the holders without awaiting them.
-pub(in crate::node::coordinator) fn spread(
-    cx: &mut RequestContext,
-    running: &InFlightRequest,
-    delta: Delta,
-) -> Result<(), StoreError> {
-    let (delta, me, view) = (Arc::new(delta), cx.options.me, cx.view);
-    if store_locally(cx, running, &delta, view.is_owner(running.partition, me))? {
-        let (encoded, ticket) = (encode_for_batch(cx, &delta), cx.ticket());
-        for node in view.holders(running.partition).filter(|node| *node != me && view.is_up(*node)) {
-            send_to_owner(cx.out, (node, running.partition, ticket), &delta, encoded.as_ref(), false);
-        }
-    }
-    Ok(())
 }

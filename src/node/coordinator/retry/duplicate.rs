@@ -11,23 +11,22 @@ use crate::data::consistency::Ack;
 use crate::data::id::{Dot, Incarnation, NodeId, OpId};
 use crate::data::mutation::{Delta, Mutation};
 use crate::data::object::Object;
-use crate::data::op::Reply;
+use crate::data::op::{Reply, RequestError};
 use crate::data::provenance::OperationTag;
 use crate::data::row::Row;
 use crate::node::coordinator::context::RequestContext;
-use crate::node::coordinator::errors::{effect_lost, hints_full, refused, removals_lost};
+use crate::node::coordinator::errors::{effect_lost, refused};
 use crate::node::coordinator::next::{Gate, Next, Step};
 use crate::node::coordinator::node_set::{NodeMap, NodeSet};
 use crate::node::coordinator::read::decision::Merged;
 use crate::node::coordinator::read::finish::with_expiry;
 use crate::node::coordinator::read::level::Breadth;
 use crate::node::coordinator::read::merge::{MissedRemovals, ReplicaRows};
-use crate::node::coordinator::request::{ExistingState, InFlightRequest, Payload};
+use crate::node::coordinator::request::{Corrections, ExistingState, InFlightRequest, Payload};
 use crate::node::coordinator::restart::Restart;
-use crate::node::coordinator::write::build::{existing, is_syncing};
+use crate::node::coordinator::store::{existing, is_syncing};
 use crate::node::coordinator::{ROUNDS_MAX, ack, first_dot, write_quorum};
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::replies::{id_reused, reply_lost};
 use crate::node::types::facts::Found;
 use crate::node::types::traces::Traces;
 use crate::storage::StoreError;
@@ -186,7 +185,7 @@ pub(in crate::node::coordinator) fn pass_earlier_attempt(
     if known.is_none() && hinted.is_none() {
         return Ok(match running.paging.retry_scope {
             // The node that reported the ID has not answered again, and the write must not run twice.
-            Some(_) => Break(Next::Finish(running, Err(reply_lost()))),
+            Some(_) => Break(Next::Finish(running, Err(RequestError::reply_lost()))),
             None => Continue(running),
         });
     }
@@ -198,12 +197,12 @@ pub(in crate::node::coordinator) fn pass_earlier_attempt(
     if !is_told && known.may_hide_removals(cx, &running, held) || doubts_log {
         return Ok(Break(match running.confirmed {
             Some(_) => Next::Restart(running, Restart::Unconfirmed),
-            None => Next::Finish(running, Err(removals_lost())),
+            None => Next::Finish(running, Err(RequestError::removals_lost())),
         }));
     }
     // A fallback node keeps only the ID after its handoff. Without an owner's rows, the retry has nothing to replicate.
     if !is_told && held.is_empty() {
-        return Ok(Break(Next::Finish(running, Err(reply_lost()))));
+        return Ok(Break(Next::Finish(running, Err(RequestError::reply_lost()))));
     }
     let is_mixed = *mixed || owner && cx.replica.mask(cx.overlay, &running.request.key)?.is_mixed();
     if let Some(whole) = unread_collection(cx, &running, scope, is_mixed)
@@ -259,7 +258,7 @@ fn answer_duplicate(
     running.receipt.duplicate = true;
     let request = &running.request;
     if known.iter().any(|entry| entry.op_id == request.op_id && entry.key != request.key) {
-        return Ok(Next::Finish(running, Err(id_reused())));
+        return Ok(Next::Finish(running, Err(RequestError::id_reused())));
     }
     let recorded = take_latest_reply(&mut known);
     // If a marker has superseded the attempt that was found, only the rows show the one that counts.
@@ -306,7 +305,7 @@ fn answer_duplicate(
             } else if !owner {
                 let away = cx.view.write_owners(running.partition);
                 if !cx.hints.keep(cx.overlay, running.partition, away, &delta, cx.options.hint_bytes_max)? {
-                    return Ok(Next::Finish(running, Err(hints_full())));
+                    return Ok(Next::Finish(running, Err(RequestError::hints_full())));
                 }
             }
             Payload::Delta(Arc::new(delta))
@@ -326,7 +325,7 @@ fn answer_duplicate(
                 )?),
             };
             let Some(payload) = existing(cx, &running, object, owner, note)? else {
-                return Ok(Next::Finish(running, Err(hints_full())));
+                return Ok(Next::Finish(running, Err(RequestError::hints_full())));
             };
             payload
         }
@@ -361,11 +360,11 @@ pub(in crate::node::coordinator) fn replicate_duplicate(
         }
         (None, told) => match unexpected_reply(cx, &running)?.or(told) {
             Some(reply) => reply,
-            None => return Ok(Next::Finish(running, Err(reply_lost()))),
+            None => return Ok(Next::Finish(running, Err(RequestError::reply_lost()))),
         },
     };
     // The write keeps its original timestamp, so that it stays earlier than the writes that followed it.
-    Ok(Next::Replicate(running, payload, reply, ROUNDS_MAX))
+    Ok(Next::Replicate(running, payload, reply, Corrections::forbidden()))
 }
 
 /// Returns true if `hint` contains every mutation that the log entries `known` hold for its operation, and its last

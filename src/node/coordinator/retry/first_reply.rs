@@ -11,21 +11,22 @@ use super::attempts::Earlier;
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::id::{Incarnation, NodeId, OpId, Partition};
 use crate::data::mutation::Delta;
-use crate::data::op::{Key, Reply};
+use crate::data::op::{Key, Reply, RequestError};
 use crate::node::coordinator::ROUNDS_MAX;
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::next::{Next, Step};
 use crate::node::coordinator::node_set::NodeSet;
-use crate::node::coordinator::request::{InFlightRequest, Payload, Stage};
-use crate::node::coordinator::write::build::store_locally;
+use crate::node::coordinator::request::{Corrections, InFlightRequest, Payload, Stage};
+use crate::node::coordinator::store::store_locally;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::Replica;
-use crate::node::replies::{NewestReply, ReplyRow, StoredReply, expiring_string, id_reused, reply_lost, until_ms};
+use crate::node::replies::{NewestReply, ReplyRow, StoredReply, expiring_string, until_ms};
 use crate::node::shortcuts::Shortcut;
 use crate::node::types::needs::Handling;
 use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::carriers::first_reply::CARRIED_BYTES_MAX;
+use crate::wire::carriers::signal::Signal;
 use crate::wire::levels::{LevelBody, RecentReply};
 use crate::wire::message::{Body, Role, Rows, Scope, Ticket};
 
@@ -422,15 +423,15 @@ pub(in crate::node::coordinator) fn finish_recall(
                     if store_locally(cx, &running, &delta, owner)? {
                         running.first_reply = Some(FirstReply::Restored(Arc::new(delta)));
                         send_reply_to_holders(cx, &running);
-                        return Ok(Next::Replicate(running, payload, reply, ROUNDS_MAX));
+                        return Ok(Next::Replicate(running, payload, reply, Corrections::forbidden()));
                     }
                 }
-                Err(reply_lost())
+                Err(RequestError::reply_lost())
             }
             None => Ok(reply),
         },
-        Some(Err(error)) if error == id_reused() => Err(error),
-        _ => reconstructed.filter(|reply| running.is_exact(reply)).ok_or_else(reply_lost),
+        Some(Err(error)) if error.signal() == Some(Signal::IdReused) => Err(error),
+        _ => reconstructed.filter(|reply| running.is_exact(reply)).ok_or_else(RequestError::reply_lost),
     };
     Ok(Next::Finish(running, result))
 }

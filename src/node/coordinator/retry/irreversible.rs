@@ -11,9 +11,9 @@ use super::Retries;
 use super::attempts::Earlier;
 use crate::data::id::OpId;
 use crate::data::object::Object;
+use crate::data::op::RequestError;
 use crate::data::rerun::Rerun;
 use crate::node::coordinator::context::RequestContext;
-use crate::node::coordinator::errors::attempt_unknown;
 use crate::node::coordinator::read::level::Breadth;
 use crate::node::coordinator::request::InFlightRequest;
 use crate::node::coordinator::restart::Restart;
@@ -22,23 +22,23 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::types::needs::Handling;
 
 /// The operations that one shard remembers. It needs an entry only until the other coordinator's write has arrived.
-const RIVALS_MAX: usize = 8_192;
+const ATTEMPTS_MAX: usize = 8_192;
 
 /// The operations about which other coordinators have asked this node, each with the time of the latest question.
 #[derive(Default)]
-pub(in crate::node::coordinator) struct Rivals {
+pub(in crate::node::coordinator) struct ForeignAttempts {
     asked_us: BTreeMap<OpId, u64>,
     order: VecDeque<OpId>,
 }
 
 impl Retries {
     /// Records that this node is answering the pre-read of another coordinator's write.
-    pub(crate) fn note_rival(&mut self, op_id: OpId, now_us: u64) {
-        let Rivals { asked_us, order } = &mut self.rivals;
+    pub(crate) fn note_foreign_attempt(&mut self, op_id: OpId, now_us: u64) {
+        let ForeignAttempts { asked_us, order } = &mut self.foreign_attempts;
         if asked_us.insert(op_id, now_us).is_none() {
             order.push_back(op_id);
         }
-        if order.len() > RIVALS_MAX
+        if order.len() > ATTEMPTS_MAX
             && let Some(oldest) = order.pop_front()
         {
             asked_us.remove(&oldest);
@@ -64,14 +64,14 @@ impl Retries {
         {
             return decision;
         }
-        let rival_us = running.request.op_id.and_then(|op_id| self.rivals.asked_us.get(&op_id));
-        let is_first = running.earlier != Earlier::Unanswered && rival_us.is_none();
+        let foreign_us = running.request.op_id.and_then(|op_id| self.foreign_attempts.asked_us.get(&op_id));
+        let is_first = running.earlier != Earlier::Unanswered && foreign_us.is_none();
         if writes && running.operation().is_pop() {
             match cx.view.coordinators(running.partition).position(|owner| owner == cx.options.me) {
                 None if is_first => {
                     return WriteDecision::Refuse(cx.unavailable(running.partition, 1, &Default::default()));
                 }
-                None => return WriteDecision::Refuse(attempt_unknown()),
+                None => return WriteDecision::Refuse(RequestError::attempt_unknown()),
                 // An owner that is cut off must not take an element and then fail, while the first owner leaves no notes yet.
                 Some(1..) if running.may_read_too_few(cx) => {
                     return WriteDecision::Restart(Restart::Widen(Breadth::WriteLevel));
@@ -83,21 +83,23 @@ impl Retries {
             return decision;
         }
         let unheard = running.unheard_owners(cx);
-        if rival_us.is_some_and(|asked_us| *asked_us >= running.started_us) {
-            WriteDecision::Refuse(attempt_unknown())
+        if foreign_us.is_some_and(|asked_us| *asked_us >= running.started_us) {
+            WriteDecision::Refuse(RequestError::attempt_unknown())
         } else if unheard.is_empty() && running.confirmed.is_none() {
             decision
         } else if running.breadth != Breadth::AllOwners && unheard.into_iter().all(|owner| cx.hears(owner)) {
             WriteDecision::Restart(Restart::Widen(Breadth::AllOwners))
         } else {
-            WriteDecision::Refuse(attempt_unknown())
+            WriteDecision::Refuse(RequestError::attempt_unknown())
         }
     }
 }
 
-/// Returns true if a majority write changes a TTL, and `object` has expired since an attempt that an unheard owner may have run.
-/// That attempt can still bring the entries back, so the reply 0 could be false, and a later expiry row would end their survivors.
-/// Only the majority side promises that a heal changes none of its keys. Any other side answers from what it has.
+/// Returns true if the retry of a TTL change must fail, because its key has expired since the first attempt.
+///
+/// For example, n1 stores `EXPIRE k 60` and is cut off. `k` then expires on n2, which gets the retry. The reply 0 would be wrong,
+/// because the first attempt brings `k` back after the heal. Only a majority promises that a heal changes none of its keys, so a
+/// smaller side does reply 0.
 pub(in crate::node::coordinator) fn has_outlived_its_key(
     cx: &RequestContext,
     running: &InFlightRequest,

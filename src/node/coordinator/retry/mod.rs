@@ -2,7 +2,7 @@
 //!
 //! `duplicate` handles a retry whose earlier attempt was found, and `first_reply` stores and fetches that attempt's reply.
 //! If two coordinators have both applied an increment, `counter_dedup` keeps later reads from counting it twice,
-//! and `unanswered_increments` makes the first coordinator keep its ID.
+//! and `forwarding::unanswered_increments` makes the first coordinator keep its ID.
 //! `attempts` handles a retry that has found no earlier attempt, although there may be one. `irreversible` keeps a pop
 //! from running twice, and `unseen_pops` keeps the recovery of a failed one from undoing a removal.
 
@@ -21,7 +21,7 @@ use crate::data::id::NodeId;
 /// What one shard knows about the attempts of other coordinators.
 #[derive(Default)]
 pub(crate) struct Retries {
-    rivals: irreversible::Rivals,
+    foreign_attempts: irreversible::ForeignAttempts,
     /// Since when removals have left notes on account of each peer that has not been heard since.
     unheard_since_us: BTreeMap<NodeId, u64>,
 }

@@ -1,13 +1,13 @@
 //! Writes the notes of `node::removal_notes`, if a removal may have missed a pop at another owner.
 
 use super::Retries;
-use super::attempts::spread;
 use crate::data::clock::Hlc;
 use crate::data::id::Incarnation;
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::request::InFlightRequest;
+use crate::node::coordinator::store::spread;
 use crate::node::removal_notes::{ExpiryNote, Removed, add_notes, removals_key};
 use crate::node::replies::expiring_string;
 use crate::node::types::needs::Handling;

@@ -21,7 +21,7 @@ use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::forwarding::succession::POLL_MS;
 use crate::node::coordinator::next::{Gate, Next, Step};
 use crate::node::coordinator::request::{InFlightRequest, Stage};
-use crate::node::coordinator::retry::attempts::spread;
+use crate::node::coordinator::store::spread;
 use crate::node::coordinator::write::build::StoredWrite;
 use crate::node::effects::Outgoing;
 use crate::node::injected_bugs::InjectedBug;

@@ -49,8 +49,6 @@ const EXPIRY_MARGIN_US_MAX: u64 = 100_000;
 /// A running unit blocks other keys while it waits, so it counts as having waited this much longer.
 const HEAD_START_US: u64 = 4_000_000;
 
-/// The error text that tells a forwarding node that its request is still queued. Nodes match on it: never change it.
-const STILL_WAITING: &str = "a transaction or script holds the key";
 /// The error text after which a node of protocol 8 sends the commands of a transaction one by one.
 const DECLINED: &str = "the command must wait for the one before it";
 
@@ -651,7 +649,7 @@ impl Units {
                 let holder = lock.holder.as_ref().filter(|holder| holder.claim != Claim::Reserved);
                 Ok(Reply::Integer(holder.map_or(0, |holder| holder.unit as i64)))
             }
-            _ if running.is_forwarded() => Err(still_waiting()),
+            _ if running.is_forwarded() => Err(RequestError::still_waiting()),
             _ => Err(waited_too_long()),
         };
         Ok(Next::Finish(running, result))
@@ -809,16 +807,6 @@ fn expires_within(
 
 fn lost_lock(node: &str) -> RequestError {
     RequestError::Overloaded(format!("{node} no longer holds the key for this transaction or script"))
-}
-
-/// Returns the report that a forwarded request has not run, because it waits for its key.
-pub(in crate::node::coordinator) fn still_waiting() -> RequestError {
-    RequestError::Overloaded(STILL_WAITING.into())
-}
-
-/// Returns true for the report of [`still_waiting`].
-pub(in crate::node::coordinator) fn is_still_waiting(error: &RequestError) -> bool {
-    matches!(error, RequestError::Overloaded(cause) if cause == STILL_WAITING)
 }
 
 /// Returns the error for a request whose deadline passed while it waited for its key.

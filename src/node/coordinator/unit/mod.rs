@@ -1,10 +1,11 @@
 //! Isolates transactions and scripts (*units*) by locking each of their keys at its first reachable owner.
 //!
 //! `lock` is the owner's side: it grants a key to one unit at a time. `lock_set` is the side of the node that drives the
-//! unit: it decides which key to ask for next. `routing` keeps a unit's requests at the owner that granted the lock, and
-//! `watch` detects the writes that fail a `WATCH`.
+//! unit: it decides which key to ask for next. `forwarding::units` keeps a unit's requests at the owner that granted
+//! the lock, and `watch` detects the writes that fail a `WATCH`.
 //!
-//! `bundle` and `trial` run many commands as one request, which needs no lock if they are a whole unit. `stamps` orders the
+//! A *bundle* is one request with many commands, which needs no lock if they are a whole unit (`bundle`). A *trial* is one run of
+//! those commands under a savepoint, which is rolled back if any would have to wait (`trial`). `stamps` orders the
 //! locks of transactions on several slots. `overdue` keeps a bundle whole after its message was lost.
 
 pub(crate) mod bundle;

@@ -17,14 +17,14 @@ use std::collections::btree_map::Entry;
 
 use super::Requests;
 use crate::data::id::Partition;
-use crate::data::op::Key;
+use crate::data::op::{Key, RequestError};
 use crate::node::coordinator::context::RequestContext;
-use crate::node::coordinator::forwarding::send::UNRESPONSIVE_US;
+use crate::node::coordinator::forwarding::route::UNRESPONSIVE_US;
 use crate::node::coordinator::next::{Next, Step};
 use crate::node::coordinator::read::phase::ReadPhase;
 use crate::node::coordinator::request::{InFlightRequest, Paging, ProbeState, Stage};
 use crate::node::coordinator::restart::Restart;
-use crate::node::coordinator::unit::lock::{REPORT_AFTER_US, still_waiting};
+use crate::node::coordinator::unit::lock::REPORT_AFTER_US;
 use crate::ring::capability::Capability;
 use crate::wire::message::Ticket;
 
@@ -204,7 +204,7 @@ pub(in crate::node::coordinator) fn stop_awaiting_key(
         return Ok(Next::Begin(running));
     }
     if running.reports_its_wait(cx) {
-        return Ok(Next::Finish(running, Err(still_waiting())));
+        return Ok(Next::Finish(running, Err(RequestError::still_waiting())));
     }
     if running.may_take_lock_over() {
         return Ok(join_key_queue(cx, place, running, reads));

@@ -14,7 +14,7 @@ use crate::data::op::{Reply, Request, RequestError};
 use crate::data::path::Component;
 use crate::data::row::{Put, Row};
 use crate::node::coordinator::context::RequestContext;
-use crate::node::coordinator::errors::{hints_full, too_many_entries};
+use crate::node::coordinator::errors::too_many_entries;
 use crate::node::coordinator::life::admit::check_op_id;
 use crate::node::coordinator::next::{Next, Step};
 use crate::node::coordinator::read::finish::with_expiry;
@@ -24,11 +24,11 @@ use crate::node::coordinator::request::{ExistingState, InFlightRequest, Payload,
 use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::retry::attempts::{Marker, marker};
 use crate::node::coordinator::retry::irreversible::has_outlived_its_key;
+use crate::node::coordinator::store::{existing, is_syncing, store_locally};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
 use crate::node::replica::garbage::Omit;
 use crate::node::replica::misplaced::EntryHeld;
-use crate::node::replies::reply_lost;
 use crate::node::types::check_sizes;
 use crate::node::types::events::notices;
 use crate::node::types::facts::{Facts, Found};
@@ -162,7 +162,7 @@ pub(in crate::node::coordinator) fn plan_write(
         return Ok(WriteDecision::Refuse(error));
     }
     if has_outlived_its_key(cx, running, object) {
-        return Ok(WriteDecision::Refuse(reply_lost()));
+        return Ok(WriteDecision::Refuse(RequestError::reply_lost()));
     }
     // Live entries may be on a later page.
     let mine = running.paging.next_cursor.is_some() || needs.rows.has_live(&with_expiry, wall_ms);
@@ -369,7 +369,7 @@ fn confirm(
         marker.into_iter().chain(effects.map(|effects| Mutation { dot: mint.dot(), effects })).collect()
     })?;
     let Some(payload) = existing(cx, &running, object, owner, Some(note))? else {
-        return Ok(Next::Finish(running, Err(hints_full())));
+        return Ok(Next::Finish(running, Err(RequestError::hints_full())));
     };
     // An owner that was not read may still hold an entry that the others have removed, so its fsync proves nothing.
     if running.request.consistency.durable.is_some() && running.needs.removes_observed() {
@@ -391,7 +391,7 @@ fn commit(
     reply: Reply,
 ) -> Step {
     if !store_locally(cx, &running, &delta, owner)? {
-        return Ok(Next::Finish(running, Err(hints_full())));
+        return Ok(Next::Finish(running, Err(RequestError::hints_full())));
     }
     Ok(Next::Stored(StoredWrite { running, reply, change: Change::New(delta, object) }))
 }
@@ -442,64 +442,6 @@ fn find_anchor(cx: &mut RequestContext, request: &Request, object: &Object) -> R
     Ok(None)
 }
 
-/// Stores a new delta locally: in the rows if this node owns the key (`owner`), otherwise as a hint for every
-/// owner. Returns false if the hint store is full.
-pub(in crate::node::coordinator) fn store_locally(
-    cx: &mut RequestContext,
-    running: &InFlightRequest,
-    delta: &Delta,
-    owner: bool,
-) -> Result<bool, StoreError> {
-    debug_assert!(
-        cx.replica.loaded(running.partition).is_none_or(|state| {
-            delta.mutations.iter().all(|one| one.dot.counter > state.spent && !state.seen.contains(one.dot))
-        }),
-        "invariant 2: a new mutation must get a dot that was never used"
-    );
-    debug_assert!(
-        owner == cx.view.is_owner(running.partition, cx.options.me),
-        "invariant 6: the layout alone decides whether a write is stored as rows or as a hint"
-    );
-    if owner {
-        cx.replica.apply_delta(cx.overlay, cx.now, delta, true)?;
-        return Ok(true);
-    }
-    // Keep the hint for all owners or for none: a write reported as not applied must never be handed off.
-    let away = cx.view.write_owners(running.partition);
-    if !cx.hints.keep(cx.overlay, running.partition, away, delta, cx.options.hint_bytes_max)? {
-        return Ok(false);
-    }
-    cx.stats.add("stand_in_coordinated_total", 1);
-    cx.replica.reserve_dots(cx.overlay, cx.now, delta)?;
-    Ok(true)
-}
-
-/// Builds the payload that replicates the merged rows (`object`), and stores those rows locally if this node owns
-/// the key (`owner`). `note` is a delta that travels with the rows. Returns `None` if the hint store has no
-/// capacity for `note`.
-pub(in crate::node::coordinator) fn existing(
-    cx: &mut RequestContext,
-    running: &InFlightRequest,
-    object: Object,
-    owner: bool,
-    note: Option<Delta>,
-) -> Result<Option<Payload>, StoreError> {
-    if let Some(note) = &note
-        && !store_locally(cx, running, note, owner)?
-    {
-        return Ok(None);
-    }
-    let rows: Vec<RepairRow> = object.rows.into_iter().map(|(path, row)| RepairRow { path, row }).collect();
-    if owner && !running.skip_local_apply {
-        cx.replica.apply_repair(cx.overlay, cx.now, &running.request.key, rows.clone())?;
-    }
-    Ok(Some(match note {
-        // A delta alone can go to a fallback node as it is.
-        Some(note) if rows.is_empty() => Payload::Delta(Arc::new(note)),
-        note => Payload::ExistingState(ExistingState { rows, note, ..ExistingState::default() }),
-    }))
-}
-
 impl InFlightRequest {
     /// Returns the removals that accompany the merged rows of a write without effect. The coordinator stores them in any case,
     /// but it stores the rows only if it owns the key (`owner`) and no full sync is about to deliver them.
@@ -517,16 +459,6 @@ fn repeat_missed_removals(delta: &mut Delta, surplus: Vec<Effect>) {
     // As in `confirm`, an empty mutation follows the repetitions.
     let mutations = [surplus, Vec::new()].into_iter().zip(last.counter + 1..);
     delta.mutations.extend(mutations.map(|(effects, counter)| Mutation { dot: Dot { counter, ..last }, effects }));
-}
-
-/// Returns true if a full sync in progress or a backup forbids this owner to apply `dots` now.
-pub(in crate::node::coordinator) fn is_syncing(
-    cx: &mut RequestContext,
-    partition: Partition,
-    dots: impl Iterator<Item = Dot>,
-) -> Result<bool, StoreError> {
-    let seen = &cx.replica.state(cx.overlay, partition)?.seen;
-    Ok(cx.options.planted != InjectedBug::WritesAmidSync && cx.exchange.defers(cx.now.mono_us, partition, seen, dots))
 }
 
 /// Refuses a delta that exceeds a limit. `others` holds the rows of other types that it replaces.

@@ -19,8 +19,8 @@ impl InFlightRequest {
     ///
     /// An owner's reply to the pre-read counts as such a report once it is too late for a new timestamp. Otherwise a
     /// concurrent write would fail a request whose pre-read has waited for an unreachable node.
-    pub(super) fn has_exceeded(&self, cx: &RequestContext, owner: NodeId) -> bool {
-        let exceeded = &self.timestamping.exceeded;
+    pub(super) fn has_exceeded(&self, cx: &RequestContext, round: &Replicating, owner: NodeId) -> bool {
+        let exceeded = &round.corrections.exceeded;
         let was_read = self.paging.phases == 0
             && self.unit.action.is_none()
             && !self.probe.oversized.contains(owner)
@@ -41,9 +41,9 @@ pub(super) fn weigh_newer_writes(
 ) -> Step {
     // Fallback nodes report nothing, and only an owner itself can confirm its increments or a doubtful expiry.
     let may_leave_out = replicating.replaced.is_empty()
-        && running.counter_reset.counts.is_empty()
+        && replicating.corrections.counts.is_empty()
         && !running.provisional.await_all_owners;
-    let will_count = |node| running.has_exceeded(cx, node) && !cx.peers.is_unresponsive(node);
+    let will_count = |node| running.has_exceeded(cx, &replicating, node) && !cx.peers.is_unresponsive(node);
     if may_leave_out && replicating.quorum.met(&replicating.acks) {
         replicating.lost_to = Default::default();
         acknowledged(cx, ticket, running, replicating)
@@ -58,14 +58,14 @@ pub(super) fn weigh_newer_writes(
 /// Repeats a write with a timestamp later than all that it has lost to, or fails it if its client may have moved on.
 pub(in crate::node::coordinator) fn exceed_reports(
     cx: &mut RequestContext,
-    mut running: Box<InFlightRequest>,
-    replicating: Box<Replicating>,
+    running: Box<InFlightRequest>,
+    mut replicating: Box<Replicating>,
 ) -> Step {
     if !running.is_waited_for(cx) {
         let error = timeout(cx, &running, replicating.quorum.needed(), &replicating.acks, true);
         return Ok(Next::Finish(running, Err(error)));
     }
-    running.timestamping.exceeded.extend(replicating.lost_to.nodes());
+    replicating.corrections.exceeded.extend(replicating.lost_to.nodes());
     let above = replicating.lost_to.values().copied().max().unwrap_or_default();
     retimestamp(cx, running, replicating, above)
 }

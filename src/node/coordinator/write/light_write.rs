@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use super::replicate::{encode_for_batch, send_to_owner};
 use crate::data::clock::Now;
 use crate::data::consistency::{Ack, Receipt};
 use crate::data::id::{Incarnation, NodeId, Partition};
@@ -23,7 +22,8 @@ use crate::node::coordinator::node_set::NodeMap;
 use crate::node::coordinator::quorum::{Owners, Quorum};
 use crate::node::coordinator::read::gather::is_blind;
 use crate::node::coordinator::reply::push_answer;
-use crate::node::coordinator::request::{InFlightRequest, Payload, Replicating, Stage, fallback_after_us};
+use crate::node::coordinator::request::{Corrections, InFlightRequest, Payload, Replicating, Stage, fallback_after_us};
+use crate::node::coordinator::store::{encode_for_batch, send_to_owner};
 use crate::node::coordinator::waiting::{Stall, Waiting};
 use crate::node::coordinator::{AWAITED_US, Origin, ack, missing, owners};
 use crate::node::effects::Effects;
@@ -265,7 +265,8 @@ pub(in crate::node::coordinator) fn promote_light_writes(cx: &mut RequestContext
 }
 
 fn promote(cx: &mut RequestContext, write: LightWrite) {
-    let mut replicating = Replicating::new(write.quorum(), Payload::Delta(write.delta.clone()), STORED, 0, false);
+    let mut replicating =
+        Replicating::new(write.quorum(), Payload::Delta(write.delta.clone()), STORED, Corrections::default(), false);
     let acks = write.acks(cx);
     let awaited = write.owners.iter().filter(|(node, _)| !acks.contains(*node));
     replicating.pending.extend(awaited.map(|(node, _)| (*node, None)));
@@ -278,7 +279,7 @@ fn promote(cx: &mut RequestContext, write: LightWrite) {
     (running.epoch, running.receipt.layout, running.notices) = (write.epoch, write.layout, notices);
     (running.receipt.needed, running.unit.has_started) = (replicating.quorum.needed(), true);
     for incarnation in write.stored.iter().filter_map(|(_, incarnation)| *incarnation) {
-        running.counter_reset.counts.hear(Counted::nothing(incarnation));
+        replicating.corrections.counts.hear(Counted::nothing(incarnation));
     }
     let wait_us = fallback_after_us(cx, running.deadline_us.min(running.abandoned_us) - started_us);
     let spare_us = started_us.saturating_add(cx.options.settle_us) - running.deadline_us;

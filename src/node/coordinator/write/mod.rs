@@ -1,10 +1,9 @@
 //! The write phase, from the merged rows to the last acknowledgement.
 //!
-//! `key_lock` orders this coordinator's writes to a key. `build` has the data type plan the write, follows `decision`, and
-//! stores the delta. `replicate` sends the delta to the owners, and `fallback` to other nodes in place of unreachable
-//! owners. `rebuild` recovers a delta from stored state when a fallback node needs it later. `tombstone` decides whether a
-//! `DEL` guards against a string that it has not seen. `light_write` is the shortcut for a plain `SET`, and the other writes
-//! wait in `ack_queue`.
+//! `build` has the data type plan the write, follows `decision`, and stores the delta. `replicate` sends the delta to the owners,
+//! and `fallback` to other nodes in place of unreachable owners. `rebuild` recovers a delta from stored state when a fallback node
+//! needs it later. `tombstone` decides whether a `DEL` guards against a string that it has not seen. `light_write` is the shortcut
+//! for a plain `SET`.
 //!
 //! An acknowledgement can report something that the coordinator did not know, which causes another round: a later value
 //! (`later_timestamp`), further entries to replace (`counter_reset`), or another TTL generation (`relocate`). `provisional`

@@ -4,10 +4,8 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use super::build::{is_syncing, store_locally};
 use super::fallback::{
-    ask_fallbacks, ask_own_fallback, fallbacks_for_down_owners, replace_slow_nodes, replace_unresponsive_owners,
-    reuse_surplus_fallbacks,
+    ask_fallbacks, ask_own_fallback, replace_slow_nodes, replace_unresponsive_owners, reuse_surplus_fallbacks,
 };
 use super::later_timestamp::weigh_newer_writes;
 use super::relocate::{self, Move};
@@ -23,9 +21,11 @@ use crate::data::row::{Put, Row};
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::errors::{refused, refused_among, timeout};
 use crate::node::coordinator::next::{Next, Step};
-use crate::node::coordinator::request::{InFlightRequest, Payload, Replicating, Stage};
+use crate::node::coordinator::request::{Corrections, InFlightRequest, Payload, Replicating, Stage};
 use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::retry::first_reply::FirstReply;
+use crate::node::coordinator::stand_ins::fallbacks_for_down_owners;
+use crate::node::coordinator::store::{encode_for_batch, is_syncing, send_to_owner, store_locally};
 use crate::node::coordinator::{Origin, ROUNDS_MAX, ack, write_quorum};
 use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
@@ -49,16 +49,13 @@ use crate::wire::write_batch::{EncodedDelta, WRITES_MAX};
 /// waits, so a corrected write may still be sent afterwards.
 pub(super) const EXTRA_WAIT_US: u64 = 25_000;
 
-/// A larger write gets a message of its own.
-const BATCHED_BYTES_MAX: usize = 4 << 10;
-
-/// Sends a write to the owners, and to fallback nodes in place of those that are down. `rounds` counts its earlier rounds.
+/// Sends a write to the owners, and to fallback nodes in place of those that are down.
 pub(in crate::node::coordinator) fn replicate(
     cx: &mut RequestContext,
     mut running: Box<InFlightRequest>,
     payload: Payload,
     reply: Reply,
-    rounds: u8,
+    corrections: Corrections,
 ) -> Step {
     let me = cx.options.me;
     let partition = running.partition;
@@ -75,7 +72,7 @@ pub(in crate::node::coordinator) fn replicate(
     let quorum = write_quorum(cx, &running);
     running.receipt.needed = quorum.needed();
     let owner = cx.view.is_owner(partition, me);
-    let mut replicating = Replicating::new(quorum, payload, reply, rounds, sync);
+    let mut replicating = Replicating::new(quorum, payload, reply, corrections, sync);
     // The coordinator counts itself only if it stored the write, beside all that it has acknowledged before.
     let is_whole = !cx.replica.is_replaying(partition);
     let stands = matches!(&replicating.payload, Payload::ExistingState(_));
@@ -179,22 +176,23 @@ pub(in crate::node::coordinator) fn take_ack(
     if let Ok(kept) = &mut result
         && let Some(mut counted) = kept.counted.take()
     {
-        let all = running.resets_counters() || matches!(replicating.payload, Payload::ExistingState(_));
+        let all = running.resets_counters(&replicating.corrections)
+            || matches!(replicating.payload, Payload::ExistingState(_));
         if !all {
             counted.leave_counts();
         }
         if running.request.mixes && running.needs.replaces() {
             counted.leave_kinds();
         }
-        if all || running.replaces_all() {
-            running.counter_reset.counts.hear(counted);
+        if all || running.replaces_all(&replicating.corrections) {
+            replicating.corrections.counts.hear(counted);
         }
     }
     // The newer write may be the client's next one. Relocating this write would give it a later timestamp.
     let overwritten = matches!(&result, Ok(Kept { newer: Some(_), .. })) && running.client_may_have_moved_on(cx);
     if !overwritten
         && let Ok(Kept { strays: Some(strays), .. }) | Err(Refusal::Ended(strays)) = &result
-        && let Some((there, anchor)) = check_placement(cx, &mut running, &replicating, strays)?
+        && let Some((there, anchor)) = check_placement(cx, &running, &mut replicating, strays)?
     {
         let above = match &result {
             Ok(Kept { newer: Some(stamp), .. }) => stamp.hlc,
@@ -203,8 +201,7 @@ pub(in crate::node::coordinator) fn take_ack(
         match relocate_write(cx, &mut running, &mut replicating, there, anchor, above)? {
             Relocation::Nothing => {}
             Relocation::Done => {
-                let Replicating { payload, reply, rounds, .. } = *replicating;
-                return Ok(Next::Replicate(running, payload, reply, rounds + 1));
+                return Ok(replicating.again(running));
             }
             Relocation::TooLate => {
                 let error = timeout(cx, &running, replicating.quorum.needed(), &replicating.acks, true);
@@ -214,8 +211,8 @@ pub(in crate::node::coordinator) fn take_ack(
     }
     match result {
         Ok(Kept { newer: Some(stamp), .. })
-            if replicating.rounds < ROUNDS_MAX
-                && !running.has_exceeded(cx, from)
+            if replicating.corrections.rounds < ROUNDS_MAX
+                && !running.has_exceeded(cx, &replicating, from)
                 && !running.timestamping.retry_read_is_quorum
                 && !matches!(running.needs.handling, Handling::KeepsTimestamp | Handling::HandsOut)
                 && cx.options.planted != InjectedBug::NotStampedAgain
@@ -286,7 +283,7 @@ pub(in crate::node::coordinator) fn count_acks(
 pub(super) fn retimestamp(
     cx: &mut RequestContext,
     mut running: Box<InFlightRequest>,
-    replicating: Box<Replicating>,
+    mut replicating: Box<Replicating>,
     above: Hlc,
 ) -> Step {
     let Payload::Delta(delta) = replicating.payload else { return Ok(Next::Done) };
@@ -312,7 +309,8 @@ pub(super) fn retimestamp(
     whole.mutations.retain(|mutation| !is_timestamped(running.needs, mutation));
     whole.mutations.extend(again.mutations);
     whole.made = again.made;
-    Ok(Next::Replicate(running, Payload::Delta(Arc::new(whole)), replicating.reply, replicating.rounds + 1))
+    replicating.payload = Payload::Delta(Arc::new(whole));
+    Ok(replicating.again(running))
 }
 
 /// Continues a write whose quorum is met. Before the reply, a further round of replication removes any increments
@@ -326,21 +324,22 @@ pub(in crate::node::coordinator) fn acknowledged(
     let owner = cx.view.is_owner(running.partition, cx.options.me);
     match &replicating.payload {
         // This node's own increments were reset when the delta was built; any increments since then must stay.
-        Payload::Delta(_) if owner && !running.counter_reset.counts.is_empty() => {
-            running.counter_reset.counts.hear(Counted::nothing(cx.replica.incarnation));
+        Payload::Delta(_) if owner && !replicating.corrections.counts.is_empty() => {
+            replicating.corrections.counts.hear(Counted::nothing(cx.replica.incarnation));
         }
         Payload::ExistingState(_) if owner => {
             let Request { key, op_id, .. } = &running.request;
             let left = cx.replica.counts_left(cx.overlay, key, *op_id)?;
-            left.into_iter().for_each(|left| running.counter_reset.counts.hear(left));
+            left.into_iter().for_each(|left| replicating.corrections.counts.hear(left));
         }
         _ => {}
     }
     // Fallback nodes report nothing. A remaining owner may report a newer write, increments, or a misplaced write.
     let replaced = matches!(replicating.payload, Payload::Delta(_))
         && replicating.acks.values().any(|ack| ack.stand_in_for.is_some());
-    let again = replicating.rounds > 0;
-    if running.counter_reset.counts.has_unconfirmed_counts(again) || replaced || running.provisional.await_all_owners {
+    let again = replicating.corrections.rounds > 0;
+    if replicating.corrections.counts.has_unconfirmed_counts(again) || replaced || running.provisional.await_all_owners
+    {
         let is_silent = |node: NodeId| cx.peers.is_unresponsive(node);
         let may_tell = replicating.pending.iter().any(|(node, place)| place.is_none() && !is_silent(node));
         let until_us = *replicating.extra_wait_until_us.get_or_insert(cx.now.mono_us + EXTRA_WAIT_US);
@@ -356,22 +355,21 @@ pub(in crate::node::coordinator) fn acknowledged(
         && running.needs.replaces()
         && cx.replica.state(cx.overlay, running.partition)?.ends
         && !running.client_may_have_moved_on(cx)
-        && replicating.rounds < ROUNDS_MAX
+        && replicating.corrections.rounds < ROUNDS_MAX
         && owner
     {
         let there = Move { joins: TargetGeneration::New, ended: false, ends: false };
         if relocate_write(cx, &mut running, &mut replicating, there, None, Hlc(0))? == Relocation::Done {
-            let Replicating { payload, reply, rounds, .. } = *replicating;
-            return Ok(Next::Replicate(running, payload, reply, rounds + 1));
+            return Ok(replicating.again(running));
         }
     }
-    if running.counter_reset.counts.is_empty() {
+    if replicating.corrections.counts.is_empty() {
         return written(running, replicating);
     }
     let delta = match &replicating.payload {
         Payload::Delta(delta)
-            if !running.counter_reset.counts.has_more()
-                && !running.counter_reset.counts.has_unconfirmed_counts(again)
+            if !replicating.corrections.counts.has_more()
+                && !replicating.corrections.counts.has_unconfirmed_counts(again)
                 && running.is_waited_for(cx) =>
         {
             delta
@@ -379,8 +377,8 @@ pub(in crate::node::coordinator) fn acknowledged(
         _ => return fail_counter_reset(running),
     };
     cx.stats.add("counts_reset_total", 1);
-    running.counter_reset.applied = true;
-    let floors = running.counter_reset.counts.take();
+
+    let floors = replicating.corrections.counts.take();
     let again =
         cx.replica.build_delta(cx.overlay, cx.now, &delta.key, delta.op_id, delta.remember, Hlc(0), |mint| {
             floors.into_iter().map(|floor| Mutation { dot: mint.dot(), effects: vec![floor] }).collect()
@@ -394,14 +392,14 @@ pub(in crate::node::coordinator) fn acknowledged(
     whole.made = again.made;
     whole.basis = None;
     // The value keeps its timestamp: any newer write came after it.
-    Ok(Next::Replicate(running, Payload::Delta(Arc::new(whole)), replicating.reply, ROUNDS_MAX))
+    let corrections = Corrections { rounds: ROUNDS_MAX, has_reset_counters: true, ..replicating.corrections };
+    Ok(Next::Replicate(running, Payload::Delta(Arc::new(whole)), replicating.reply, corrections))
 }
 
 /// Fails a write whose value is stored, but which can no longer safely remove the increments that the value
 /// replaces: the client may have been answered by another node and have incremented again.
 fn fail_counter_reset(running: Box<InFlightRequest>) -> Step {
-    let missing = vec!["the reset of earlier increments".to_string()];
-    Ok(Next::Finish(running, Err(RequestError::Timeout { needed: 0, got: 0, missing, mutation: true })))
+    Ok(Next::Finish(running, Err(RequestError::unknown_without("the reset of earlier increments"))))
 }
 
 /// Evaluates `strays`, an owner's report that the write may be in the wrong TTL generation (the part of a key's
@@ -409,13 +407,13 @@ fn fail_counter_reset(running: Box<InFlightRequest>) -> Step {
 /// anchor: an entry that shows the target generation to be live.
 fn check_placement(
     cx: &mut RequestContext,
-    running: &mut InFlightRequest,
-    replicating: &Replicating,
+    running: &InFlightRequest,
+    replicating: &mut Replicating,
     strays: &PlacementReport,
 ) -> Result<Option<(Move, Option<Entry>)>, StoreError> {
     let Payload::Delta(delta) = &replicating.payload else { return Ok(None) };
     if !delta.has_basis()
-        || replicating.rounds >= ROUNDS_MAX
+        || replicating.corrections.rounds >= ROUNDS_MAX
         || strays.beside.len() > BESIDE_MAX
         || !cx.view.is_owner(running.partition, cx.options.me)
     {
@@ -451,10 +449,10 @@ fn check_placement(
     };
     // The owners find a generation empty once this write has replaced its last entry, but the key was never empty.
     let is_over = there.ended || strays.gone || strays.news.is_some_and(|stamp| stamp.closes());
-    if running.provisional.has_replaced_anchor && there.joins == TargetGeneration::New && !is_over {
+    if replicating.corrections.has_replaced_anchor && there.joins == TargetGeneration::New && !is_over {
         return Ok(None);
     }
-    running.provisional.has_replaced_anchor = relocate::replaces_anchor(strays, delta, there.joins);
+    replicating.corrections.has_replaced_anchor = relocate::replaces_anchor(strays, delta, there.joins);
     let TargetGeneration::Life(generation) = there.joins else { return Ok(Some((there, None))) };
     // The reporting owner may have missed the target's expiry.
     if !here.is_alive(generation, None, wall_ms) || is_barred(generation) {
@@ -578,33 +576,6 @@ pub(super) fn fail_quorum(
         None => short,
     };
     Ok(Next::Finish(running, Err(error)))
-}
-
-/// Encodes a write once for all owners, if it may share their messages. A full batch stays well below the limit for messages.
-pub(in crate::node::coordinator) fn encode_for_batch(
-    cx: &mut RequestContext,
-    delta: &Arc<Delta>,
-) -> Option<EncodedDelta> {
-    let may_join = cx.view.has(Capability::SharedMessages)
-        && cx.view.owner_count() > 1
-        && cx.replica.incarnation != Incarnation::SERIAL
-        && delta.bytes() <= BATCHED_BYTES_MAX.min(cx.options.message_bytes_max / (4 * usize::from(WRITES_MAX)))
-        && cx.replica.shortcuts.allows(Shortcut::BatchedWrite);
-    may_join.then(|| EncodedDelta::new(delta.clone(), |bytes| cx.replica.arena.concat(&[bytes])))
-}
-
-/// Sends a delta to an owner: in the batch's message if it is `encoded` for that, and otherwise alone.
-pub(in crate::node::coordinator) fn send_to_owner(
-    out: &mut Effects,
-    (to, partition, ticket): (NodeId, Partition, Ticket),
-    delta: &Arc<Delta>,
-    encoded: Option<&EncodedDelta>,
-    sync: bool,
-) {
-    if !encoded.is_some_and(|encoded| out.send_write(to, partition, ticket, encoded)) {
-        let body = Body::Replicate { ticket, delta: delta.clone(), role: Role::Owner, sync };
-        out.send(to, Traffic::Foreground, PeerMessage { partition, body });
-    }
 }
 
 /// Applies a write locally during a layout change, on a coordinator that owns the key only in the layout that is not
