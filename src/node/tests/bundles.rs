@@ -718,3 +718,21 @@ fn only_a_bundle_that_is_kept_has_keyspace_events() {
         assert_eq!(cluster.take_notices(), events);
     }
 }
+
+#[test]
+fn a_fallback_node_writes_for_a_unit_only_if_it_hears_a_quorum() {
+    let set = Op::Set { value: "v".into(), expiry: SetExpiry::Never, condition: Condition::Always, old: false };
+    for (write, hears_other) in [(add("a"), false), (set.clone(), false), (add("a"), true), (set, true)] {
+        let mut cluster = Cluster::of(&["z"; 5], 1);
+        // The fallback nodes can send to the owners, but receive nothing from them.
+        cluster.cut.extend((0..3).flat_map(|owner| [(owner, 3), (owner, 4)]).chain((!hears_other).then_some((4, 3))));
+        let lock = Action::Lock { unit: 1, claim: Claim::Firm, waited_us: 0, wait_us: 1 };
+        let ticket = cluster.act(3, "k", lock, Op::Exists);
+        assert_eq!(cluster.answer(ticket).0.result, Ok(Reply::Bool(true)));
+        let ticket = cluster.act(3, "k", Action::Run(LockId { unit: 1, node: cluster.nodes[3].0 }), write.clone());
+        assert_eq!(cluster.answer(ticket).0.result.is_ok(), hears_other, "{write:?}");
+        cluster.cut.clear();
+        cluster.wait(10);
+        assert_eq!(cluster.run(0, "k", Op::Exists), Reply::Bool(hears_other), "{write:?}");
+    }
+}

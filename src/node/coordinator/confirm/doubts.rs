@@ -26,15 +26,15 @@ pub(in crate::node::coordinator) struct Interruption {
 impl InFlightRequest {
     /// Returns true for the first attempt of a majority addition at one of several owners. A retry asks the other owners in any case.
     ///
-    /// Within a transaction or script, an overwrite counts too. An owner that cannot hear the others would otherwise store it, fail,
-    /// and leave that part of the unit applied.
+    /// Within a transaction or script, an overwrite counts too, and so does a write at a fallback node. A coordinator that can send
+    /// but not receive would otherwise replicate the write, fail, and leave that part of the unit applied.
     #[inline]
     pub(in crate::node::coordinator) fn may_doubt_copy(&self, cx: &RequestContext) -> bool {
         self.is_ordered_write(cx)
             && !self.needs.has_pre_read()
             && (!self.needs.replaces() || self.unit.action.is_some())
             && self.request.fresh
-            && cx.view.is_owner(self.partition, cx.options.me)
+            && (cx.view.is_owner(self.partition, cx.options.me) || self.unit.action.is_some())
             && cx.view.owner_count() > 1
     }
 }
