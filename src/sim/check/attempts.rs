@@ -3,7 +3,7 @@
 //! A coordinator can rewrite its entries in a further round, a node repeats a write after an unanswered forward, and a
 //! client retries. In each case the checkers require the attempt that was acknowledged.
 
-use super::entries::{is_element, path};
+use super::entries::{Evidence, is_element, path};
 use super::{Look, is_lost};
 use crate::data::list::ListOp;
 use crate::data::op::{Condition, Reply};
@@ -76,13 +76,21 @@ fn adds_entries(write: &Call) -> bool {
 
 /// Returns true if `copy` is from an earlier attempt of a conditional addition, and the acknowledged attempt had a reason to omit it.
 /// The client then expects no such entry. For example, `LPUSHX` has found no list, or `HSETNX` another client's field.
-pub(super) fn has_declined(world: &World, write: &Call, copy: &Change) -> bool {
+pub(super) fn has_declined(evidence: &Evidence, write: &Call, copy: &Change) -> bool {
+    let (world, look) = (evidence.look.world, Look::of(evidence.look.world, write));
+    let is_gone = |entry: &Change| {
+        let removals = world.ghost.ledger.removals_of(entry.dot).filter(|it| it.log.paths.contains(path(entry)));
+        removals.filter_map(|it| evidence.writer(it)).any(|removal| look.must_meet(removal))
+    };
     let is_others = |it: &Change| it.log.puts && it.log.op_id != copy.log.op_id && it.at_us <= write.ended_us;
-    let is_taken = || world.ghost.ledger.writes_to(&copy.log.key, path(copy)).any(is_others);
+    let is_taken = || world.ghost.ledger.writes_to(&copy.log.key, path(copy)).any(|it| is_others(it) && !is_gone(it));
+    let adds_fewer = |count: usize| matches!(write.reply, Some(Reply::Integer(added)) if added < count as i64);
     match Decoded::new(write.op()).operation(write.op()) {
-        Operation::Hash(HashOp::Set { absent_only: true, .. }) => is_taken(),
-        Operation::Sorted(SortedOp::Add { rule, .. }) => rule.presence == Condition::Absent && is_taken(),
-        _ => is_element(path(copy)) && matches!(write.reply, Some(Reply::Integer(..=0))),
+        Operation::Hash(HashOp::Set { fields, absent_only: true }) => adds_fewer(fields.len()) && is_taken(),
+        Operation::Sorted(SortedOp::Add { members, rule, .. }) => {
+            rule.presence == Condition::Absent && adds_fewer(members.len()) && is_taken()
+        }
+        _ => is_element(path(copy)) && adds_fewer(1),
     }
 }
 

@@ -167,7 +167,7 @@ impl<'a> Checker<'a> {
         let (world, write, evidence) = (self.world, entry.write, &self.evidence);
         let acknowledged = entry.acknowledged(world);
         let copy = acknowledged.unwrap_or(entry.copies[entry.copies.len() - 1]);
-        if acknowledged.is_none() && has_declined(world, write, copy) {
+        if acknowledged.is_none() && has_declined(evidence, write, copy) {
             return Ok(true);
         }
         let is_collected = entry.copies.len() == 1

@@ -16,7 +16,7 @@ use crate::data::object::Object;
 use crate::data::op::{Key, Op, Reply};
 use crate::data::row::Generation;
 use crate::sim::exemption::Exemption;
-use crate::sim::ledger::Change;
+use crate::sim::ledger::{Change, is_marker};
 
 /// The time allowed for a key's first TTL to reach every owner.
 const SPREAD_US: u64 = 100_000;
@@ -36,7 +36,7 @@ pub(crate) fn check(world: &World, objects: &Objects) -> Result<(), String> {
         let (from_us, to_us) = endless_window(world, key, object, &calls);
         let is_exempt = |call: &&Call| {
             world.exempts(Exemption::LimiterWithoutTtl, call, call.end != End::Acked || call.tries > 1)
-                || world.exempts(Exemption::LimiterWithoutTtl, call, misses_its_increment(call, &calls))
+                || world.exempts(Exemption::LimiterWithoutTtl, call, misses_its_increment(world, call, &calls))
                 || world.exempts(Exemption::WrongClock, call, world.clock_error_ms(0) > SKEW_MS_MAX)
                 || world.exempts(Exemption::SurvivorWithoutTtl, call, overtakes_expiry(world, call, &calls))
                 || has_clock_leapt(world, to_us)
@@ -58,12 +58,18 @@ fn is_clean(call: &Call) -> bool {
 
 /// Returns true if `call` is an `EXPIRE` that shares no node with its client's increment. Only sloppy quorums on two sides of a
 /// network partition can miss each other in that way. The `EXPIRE` then finds no key, or the window that its own side has started.
-fn misses_its_increment(call: &Call, calls: &[&Call]) -> bool {
+fn misses_its_increment(world: &World, call: &Call, calls: &[&Call]) -> bool {
     let of_client = calls.iter().filter(|start| start.client == call.client && start.ended_us <= call.begun_us);
     let starts = of_client.filter(|start| start.reply == Some(Reply::Integer(1)));
-    let start = starts.max_by_key(|start| start.ended_us).and_then(|start| start.receipt.as_ref());
-    let Some((own, theirs)) = call.receipt.as_ref().zip(start) else { return false };
+    let Some(start) = starts.max_by_key(|start| start.ended_us) else { return false };
+    let Some((own, theirs)) = call.receipt.as_ref().zip(start.receipt.as_ref()) else { return false };
+    let generations = |call: &Call| {
+        let changes = world.ghost.ledger.changes_of(call.op_id()).filter(|it| it.log.puts && !is_marker(&it.log));
+        Vec::from_iter(changes.filter(|it| it.log.key == call.request.key).filter_map(|it| generation_of(world, it)))
+    };
+    let is_elsewhere = || generations(call).iter().all(|generation| !generations(start).contains(generation));
     matches!(call.op(), Op::SetDeadline { .. })
+        && (call.reply == Some(Reply::Bool(false)) || is_elsewhere())
         && (own.is_degraded() || theirs.is_degraded())
         && own.acks.iter().all(|ack| theirs.acks.iter().all(|other| other.node != ack.node))
 }
