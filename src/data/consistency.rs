@@ -21,7 +21,8 @@ pub enum Level {
     Quorum,
     /// Every owner.
     All,
-    /// A majority of the owners in the coordinator's zone. If fallback nodes count, those in other zones count too.
+    /// A majority of the owners in the zone of the node that received the request from the client. If fallback nodes count,
+    /// those in other zones count too.
     LocalQuorum,
     /// A majority of the owners in every zone that has owners. A fallback node counts only for its own zone.
     EachQuorum,
@@ -36,7 +37,7 @@ pub struct Consistency {
     pub write: Level,
     /// The number of a write's acknowledgements that must come after an fsync. `None` waits for no fsync.
     pub durable: Option<Level>,
-    /// The minimum number of distinct zones among the acknowledgements. 1 imposes no constraint.
+    /// The minimum number of distinct zones among a write's acknowledgements. 1 imposes no constraint.
     pub zones: u8,
     /// If true, only owners count toward the level (a strict quorum). If false, fallback nodes count too.
     pub owners_only: bool,

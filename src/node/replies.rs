@@ -18,7 +18,6 @@ use super::removal_notes::Removed;
 use super::replica::{DotAllocator, RECENT_US};
 use super::types::mutations::Mutations;
 use crate::data::clock::Stamp;
-use crate::data::failure::{Failure, Invalid};
 use crate::data::id::{Dot, Namespace, OpId, hash64};
 use crate::data::mutation::{Delta, Mutation};
 use crate::data::object::Object;

@@ -49,18 +49,18 @@ impl TargetLock {
     /// Takes the lock under the unique `name`, which also describes the operation to other contenders. Fails if a live
     /// process holds the lock. If the holder has died, waits until its lock file is stale.
     pub(super) async fn acquire(target: &Target, name: &str) -> Result<Self, BackupError> {
-        let (mut first_foreign_us, mut slow_attempts) = (None::<u64>, 0);
+        let (mut first_rival_us, mut slow_attempts) = (None::<u64>, 0);
         // For each other lock file, its last modification time and the number of times that this has changed.
         let mut watched: HashMap<String, (i64, u32)> = HashMap::new();
         loop {
             let written_us = clock::boot_us();
             target.write(Folder::Locks, name, Bytes::new()).await?;
-            let foreign_attempts = match live_foreign_attempts(target, name).await {
+            let rivals = match live_rivals(target, name).await {
                 // Some file systems omit a file from a listing during which it is replaced, so list twice.
-                Ok(foreign_attempts) if foreign_attempts.is_empty() => live_foreign_attempts(target, name).await,
-                foreign_attempts => foreign_attempts,
+                Ok(rivals) if rivals.is_empty() => live_rivals(target, name).await,
+                rivals => rivals,
             };
-            if foreign_attempts.as_ref().is_ok_and(Vec::is_empty) {
+            if rivals.as_ref().is_ok_and(Vec::is_empty) {
                 // After an outage of the target, too little of the trusted time may be left for a renewal.
                 if clock::boot_us() - written_us > TRUSTED_US / 2 {
                     slow_attempts += 1;
@@ -73,9 +73,9 @@ impl TargetLock {
                 return Ok(Self { target: target.clone(), name: name.to_owned(), trusted_until_us, renewal });
             }
             target.clean_up(Folder::Locks, name).await;
-            for rival in foreign_attempts? {
+            for rival in rivals? {
                 let now_us = clock::boot_us();
-                let waited_us = now_us - *first_foreign_us.get_or_insert(now_us);
+                let waited_us = now_us - *first_rival_us.get_or_insert(now_us);
                 let (modified_ms, renewals) = watched.entry(rival.name.clone()).or_insert((rival.modified_ms, 0));
                 *renewals += u32::from(std::mem::replace(modified_ms, rival.modified_ms) != rival.modified_ms);
                 if *renewals >= RENEWALS_SEEN || waited_us > WAIT_US_MAX {
@@ -184,21 +184,21 @@ async fn renew(target: Target, name: String, trusted_until_us: Arc<AtomicU64>) {
 }
 
 /// Returns the lock files other than `name` that are not stale, and deletes the stale ones.
-async fn live_foreign_attempts(target: &Target, name: &str) -> Result<Vec<Entry>, BackupError> {
+async fn live_rivals(target: &Target, name: &str) -> Result<Vec<Entry>, BackupError> {
     let entries = target.list(Folder::Locks).await?;
     let own = entries.iter().find(|entry| entry.name == name);
     let unlisted = || BackupError(format!("the backup target {target} does not list a file that was just written"));
     let now_ms = own.ok_or_else(unlisted)?.modified_ms;
-    let mut foreign_attempts = Vec::new();
+    let mut rivals = Vec::new();
     for entry in entries.into_iter().filter(|entry| entry.name != name) {
         if now_ms.saturating_sub(entry.modified_ms) < STALE_MS {
-            foreign_attempts.push(entry);
+            rivals.push(entry);
         } else {
             tracing::warn!(lock = entry.name, "removing a stale lock from the backup target");
             target.clean_up(Folder::Locks, &entry.name).await;
         }
     }
-    Ok(foreign_attempts)
+    Ok(rivals)
 }
 
 fn busy(target: &Target, rival: &Entry) -> BackupError {

@@ -45,7 +45,7 @@ pub(super) enum Patience {
 
 impl InFlightRequest {
     #[inline]
-    pub(super) fn may_fall_back(&self) -> bool {
+    pub(super) fn may_lower_level(&self) -> bool {
         matches!(self.lower_level, LowerLevel::Offered { .. })
     }
 
@@ -56,16 +56,18 @@ impl InFlightRequest {
 
     /// Makes the request succeed or fail at its own level, unless it has settled already.
     pub(super) fn forgo_lower_level(&mut self) {
-        if self.may_fall_back() {
+        if self.may_lower_level() {
             self.lower_level = LowerLevel::None;
         }
     }
 
     /// Returns true if the request should start again at its fallback level, instead of ending with `result`.
     #[inline]
-    pub(super) fn falls_back_on(&self, result: &Result<Reply, RequestError>) -> bool {
+    pub(super) fn lowers_level_on(&self, result: &Result<Reply, RequestError>) -> bool {
         // A lower level does not help if the replicas lack writes that the request's session requires.
-        self.may_fall_back() && matches!(result, Err(RequestError::Unavailable { .. })) && !self.is_refused_by_bounds()
+        self.may_lower_level()
+            && matches!(result, Err(RequestError::Unavailable { .. }))
+            && !self.is_refused_by_bounds()
     }
 
     /// Returns the state by which the receipt of `result` is marked. An error or a declined bundle has settled for nothing.

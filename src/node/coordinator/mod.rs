@@ -12,8 +12,12 @@
 //!                                                                          └─────┘ counters to reset
 //! ```
 //!
+//! An *owner* stores a partition, and the *first owner* is the first in `View::coordinators`. A *fallback node* stores hints for an
+//! owner that cannot be reached. A *dot* identifies one mutation, and a *delta* holds the mutations of one write.
+//!
 //! Start with `life/mod.rs`, which has these steps in one `match`. Each other folder is a part. A part does one step and returns the
-//! next one (`next.rs`). It keeps its state in private fields, and cannot reach that of another part.
+//! next one (`next.rs`). It keeps its state in private fields. The two structs of `write` are lent through `RequestContext`,
+//! so that other parts can call their methods.
 //!
 //! | Part | Job | State between requests |
 //! |---|---|---|
@@ -26,7 +30,8 @@
 //!
 //! All parts borrow a `RequestContext`, which includes the table of waiting requests (`waiting`). They pass on an `InFlightRequest`
 //! (`request.rs`). The other files in this folder have rules without state that several parts use. For example, `quorum.rs` decides
-//! which replies satisfy a consistency level. `docs/design/write-path.md` and `docs/design/read-path.md` have examples.
+//! which replies satisfy a consistency level. Routing, the read phase and `level_counts.rs` also test for particular levels, so
+//! search for `Level::` before you add one. `docs/design/write-path.md` and `docs/design/read-path.md` have examples.
 //!
 //! The coordinator names no data type. It decodes the operation once, at admission, and leaves every decision that
 //! depends on the type to `node::types`.
@@ -252,7 +257,7 @@ impl Coordinator {
         self.places_mut().0.into_iter().for_each(|place| place.cancel(tickets));
     }
 
-    /// Keeps the clocks of the peers running that were asked by `until_us`, and have since answered only other questions.
+    /// Keeps timing the peers that were asked by `until_us` and still owe that reply, even if they have answered other requests.
     pub(crate) fn expect_answers(&mut self, view: &View, me: NodeId, until_us: u64) {
         let (places, peers) = self.places_mut();
         places.iter().for_each(|place| place.expect_answers(peers, view, me, until_us));
@@ -301,7 +306,7 @@ impl Coordinator {
         self.lifecycle.confirmer.stop();
     }
 
-    /// Sends what the batch has collected: its round, and the replies that go through relays.
+    /// Sends the batch's questions about causal contexts (`confirm::round`), and the replies that go through relays.
     pub(crate) fn end_batch(&mut self, replica: &mut Replica, view: &View, options: &ShardOptions, out: &mut Effects) {
         self.lifecycle.confirmer.send_rounds((&mut self.requests, &self.peers), replica, view, options, out);
         self.lifecycle.forwarder.relay_replies(out, self.requests.batch_us());

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use super::context::RequestContext;
 use super::read::decision::Merged;
 use super::read::phase::ReadPhase;
-use super::request::{Corrections, InFlightRequest, Payload, ProbeState, Stage};
+use super::request::{Corrections, ExtraReadState, InFlightRequest, Payload, Stage};
 use super::restart::Restart;
 use super::retry::first_reply::Recall;
 use super::unit::lock::Occasion;
@@ -107,8 +107,8 @@ impl InFlightRequest {
     /// Handles a wrong-type `error`. This node may have missed the key's deletion, so the request first restarts with a
     /// read of the other replicas. It fails with `error` only if that read has already been made.
     pub(super) fn refuse_type(self: Box<Self>, error: RequestError) -> Next {
-        match self.probe.state {
-            ProbeState::Local => Next::Restart(self, Restart::CheckType),
+        match self.extra_read.state {
+            ExtraReadState::Local => Next::Restart(self, Restart::CheckType),
             _ => Next::Finish(self, Err(error)),
         }
     }

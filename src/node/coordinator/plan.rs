@@ -1,4 +1,4 @@
-//! The public planning functions. Each decodes its [`Op`] and calls the type's rules in `node::types`.
+//! Public wrappers for the rules in `node::types`, each of which decodes its [`Op`]. A request is planned in `write::build`.
 
 use crate::data::mutation::{Effect, Mutation};
 use crate::data::object::Object;

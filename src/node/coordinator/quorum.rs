@@ -28,7 +28,8 @@ pub struct Quorum {
 }
 
 impl Quorum {
-    /// The quorum for the read level. `my_zone` is the zone of the node that received the request from the client.
+    /// The quorum for the read level, to which `zones` and `durable` do not apply.
+    /// `my_zone` is the zone of the node that received the request from the client.
     pub fn read(consistency: &Consistency, owners: Owners, my_zone: u16) -> Self {
         Self {
             level: consistency.read,

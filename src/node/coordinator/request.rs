@@ -42,7 +42,7 @@ use crate::wire::message::{LogRow, RepairRow, Scope};
 /// A request between admission and reply.
 pub struct InFlightRequest {
     pub origin: Origin,
-    /// The request as it arrived, which is also the form in which it is forwarded.
+    /// The client's request. A retry clears `fresh`, and a fallback level replaces `consistency`. `for_owner` builds the forwarded form.
     pub request: Request,
     /// The operation that `request` carries in encoded form, if any. [`InFlightRequest::operation`] reads it.
     pub decoded: Decoded,
@@ -83,7 +83,7 @@ pub struct InFlightRequest {
     pub cancelled: bool,
     pub timestamping: Timestamping,
     pub paging: Paging,
-    pub probe: Probe,
+    pub extra_read: ExtraRead,
     pub provisional: Provisional,
 
     pub unit: UnitRole,
@@ -149,10 +149,10 @@ pub struct Paging {
 
 /// An extra read of other replicas, for a request that cannot rely on the local rows.
 #[derive(Default)]
-pub struct Probe {
+pub struct ExtraRead {
     /// The progress of the extra read that asks other replicas for the key's rows of other data types, or for any live
     /// entry.
-    pub state: ProbeState,
+    pub state: ExtraReadState,
     /// True if the extra read of other replicas only looks for a live entry whose expiry the write can adopt. The write
     /// goes ahead without the result if no owner replies.
     pub for_anchor: bool,
@@ -190,7 +190,7 @@ impl InFlightRequest {
     pub fn spans_phases(&self) -> bool {
         !self.paging.sampled_rows.rows.is_empty()
             || self.paging.walk.as_ref().is_some_and(Walk::spans_phases)
-            || !matches!(self.probe.state, ProbeState::Local)
+            || !matches!(self.extra_read.state, ExtraReadState::Local)
     }
 
     /// Returns true if a peer forwarded the request. Such a request is not forwarded again.
@@ -309,7 +309,7 @@ pub(super) fn fallback_after_us(cx: &RequestContext, remaining_us: u64) -> u64 {
 /// The state of an extra read that asks other replicas for the key's rows of other data types. The local replica may
 /// have missed their creation or removal.
 #[derive(Default)]
-pub enum ProbeState {
+pub enum ExtraReadState {
     /// No other replica was asked for the key's rows of other data types; the local replica's rows are used.
     #[default]
     Local,

@@ -2,7 +2,7 @@
 
 use super::confirm::confirmation::Confirmation;
 use super::read::level::Breadth;
-use super::request::{InFlightRequest, Paging, ProbeState};
+use super::request::{ExtraReadState, InFlightRequest, Paging};
 use crate::data::clock::Hlc;
 use crate::node::types::facts::Reach;
 use crate::wire::message::Scope;
@@ -27,7 +27,7 @@ pub(super) enum Restart {
     FindAnchor,
     /// The other replicas have answered the extra read for [`Self::CheckType`] (other data types) or
     /// [`Self::FindAnchor`] (a live entry whose expiry to adopt).
-    Probed(ProbeState),
+    Probed(ExtraReadState),
     /// A write with this timestamp arrived during the pre-read, and may be the client's next write.
     NewerWrite(Hlc),
     /// The request has waited so long that the client may have retried it at another node.
@@ -59,12 +59,12 @@ impl Restart {
                 running.receipt.disagreed.clear();
                 running.receipt.repaired.clear();
             }
-            Restart::CheckType => running.probe.state = ProbeState::Reading(Scope::Glance),
+            Restart::CheckType => running.extra_read.state = ExtraReadState::Reading(Scope::Glance),
             Restart::FindAnchor => {
-                running.probe.state = ProbeState::Reading(Scope::Glance);
-                running.probe.for_anchor = true;
+                running.extra_read.state = ExtraReadState::Reading(Scope::Glance);
+                running.extra_read.for_anchor = true;
             }
-            Restart::Probed(state) => running.probe.state = state,
+            Restart::Probed(state) => running.extra_read.state = state,
             Restart::NewerWrite(timestamp) => {
                 running.timestamping.rereads += 1;
                 running.timestamping.start = None;
@@ -81,8 +81,8 @@ impl Restart {
                 running.request.fresh = false;
                 running.confirmation.renew();
             }
-            Restart::DoubtExpiry => running.probe.doubts_copy = true,
-            Restart::RecheckNumber => running.probe.numeric_recheck = true,
+            Restart::DoubtExpiry => running.extra_read.doubts_copy = true,
+            Restart::RecheckNumber => running.extra_read.numeric_recheck = true,
         }
     }
 }

@@ -5,7 +5,6 @@ use crate::data::id::{Dot, NodeId, OpId, Partition, StoreId};
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::Key;
-use crate::node::coordinator::{Attachment, Origin};
 use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Traffic;

@@ -16,7 +16,7 @@ pub(super) struct Link<T> {
 struct Stream<T> {
     /// The waiting messages, each with its unsent bytes.
     queue: VecDeque<(usize, T)>,
-    last_arforeign_us: u64,
+    last_arrival_us: u64,
 }
 
 pub(super) struct Segment<T> {
@@ -33,7 +33,7 @@ impl<T> Link<T> {
 
     /// Queues a message. Returns true if the link was idle, so that the caller must start it.
     pub fn push(&mut self, priority: i32, bytes: usize, message: T) -> bool {
-        let stream = self.streams.entry(priority).or_insert(Stream { queue: VecDeque::new(), last_arforeign_us: 0 });
+        let stream = self.streams.entry(priority).or_insert(Stream { queue: VecDeque::new(), last_arrival_us: 0 });
         stream.queue.push_back((bytes, message));
         !std::mem::replace(&mut self.is_busy, true)
     }
@@ -49,8 +49,8 @@ impl<T> Link<T> {
             stream.queue.push_front((unsent - SEGMENT_BYTES, message));
             return Some(Segment { busy_us, completed: None });
         }
-        stream.last_arforeign_us = (now_us + busy_us + delay_us).max(stream.last_arforeign_us + 1);
-        Some(Segment { busy_us, completed: Some((message, stream.last_arforeign_us)) })
+        stream.last_arrival_us = (now_us + busy_us + delay_us).max(stream.last_arrival_us + 1);
+        Some(Segment { busy_us, completed: Some((message, stream.last_arrival_us)) })
     }
 
     /// Drops the waiting messages, as the end of the sender's process does.
@@ -65,18 +65,18 @@ mod tests {
 
     #[test]
     fn a_message_overtakes_only_the_streams_of_lower_priority() {
-        let (mut link, mut arforeign_attempts) = (Link::idle(), Vec::new());
+        let (mut link, mut arrivals) = (Link::idle(), Vec::new());
         assert!(link.push(0, 1_250_000, "large"));
         let mut now_us = link.transmit(0, 0).unwrap().busy_us;
         assert!(!link.push(0, 10, "small") && !link.push(-1, 10, "background") && !link.push(1, 10, "probe"));
         // The delay falls faster than the time passes, which must not reorder a stream.
         while let Some(Segment { busy_us, completed }) = link.transmit(now_us, 200_000 - 3 * now_us / 2) {
             now_us += busy_us;
-            arforeign_attempts.extend(completed.map(|(message, at_us)| (message, now_us / 1_000, at_us)));
+            arrivals.extend(completed.map(|(message, at_us)| (message, now_us / 1_000, at_us)));
         }
-        let sent = Vec::from_iter(arforeign_attempts.iter().map(|(message, sent_ms, _)| (*message, *sent_ms)));
+        let sent = Vec::from_iter(arrivals.iter().map(|(message, sent_ms, _)| (*message, *sent_ms)));
         assert_eq!(sent, [("probe", 1), ("large", 100), ("small", 100), ("background", 100)]);
-        assert_eq!(arforeign_attempts[2].2, arforeign_attempts[1].2 + 1);
+        assert_eq!(arrivals[2].2, arrivals[1].2 + 1);
         assert!(link.push(0, 10, "next"));
     }
 }

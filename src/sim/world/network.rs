@@ -91,7 +91,7 @@ impl World {
         self.after(busy_us, Event::Transmit { from, to });
         match completed {
             Some(_) if self.cut[from][to] > now_us => self.count("sim_messages_cut", 1),
-            Some((packet, arforeign_us)) => self.after(arforeign_us - now_us, Event::Deliver(Box::new(packet))),
+            Some((packet, arrival_us)) => self.after(arrival_us - now_us, Event::Deliver(Box::new(packet))),
             None => self.count("sim_segments_of_large_messages", 1),
         }
     }

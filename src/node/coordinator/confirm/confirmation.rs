@@ -175,8 +175,9 @@ impl InFlightRequest {
     #[inline]
     fn wants_confirmation(&self) -> bool {
         // Without a voucher, a write such as `HSETNX` reads rows. The owners may have to correct the expiry that it adopts.
-        let gains = self.needs.has_pre_read() && !self.needs.is_relocatable() || self.probe.doubts_copy;
-        self.needs.seeks_confirmation() || gains && self.takes_voucher() && self.request.fresh && !self.may_fall_back()
+        let gains = self.needs.has_pre_read() && !self.needs.is_relocatable() || self.extra_read.doubts_copy;
+        self.needs.seeks_confirmation()
+            || gains && self.takes_voucher() && self.request.fresh && !self.may_lower_level()
     }
 
     /// Returns true if the request may get a confirmation, or has used one that must be checked again.
@@ -520,8 +521,10 @@ impl Confirmer {
                 running.timestamping.start = Some(cx.replica.clock.tick(cx.now, running.timestamping.min));
             }
         }
-        let gains =
-            needs.is_read() || needs.has_pre_read() || running.probe.numeric_recheck || running.probe.doubts_copy;
+        let gains = needs.is_read()
+            || needs.has_pre_read()
+            || running.extra_read.numeric_recheck
+            || running.extra_read.doubts_copy;
         running.confirmed = match confirmation {
             Confirmation::Given(confirmed) if !has_demand && confirmed.serves(cx, &running)? => Some(confirmed),
             Confirmation::Asked(asked) if gains && !has_demand && self.questions.is_open(asked) => {

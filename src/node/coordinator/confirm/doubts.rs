@@ -48,7 +48,7 @@ impl Confirmer {
     /// Ends the doubt about a partition if the request has doubted its copy, and has had it confirmed.
     pub(super) fn note_confirmation(&mut self, running: &InFlightRequest) {
         let is_confirmed = running.confirmed.as_ref().is_some_and(|confirmed| confirmed.is_for_one_write());
-        if running.probe.doubts_copy && is_confirmed && self.interruption.at_us <= Some(running.started_us) {
+        if running.extra_read.doubts_copy && is_confirmed && self.interruption.at_us <= Some(running.started_us) {
             self.interruption.confirmed.insert(running.partition);
         }
     }

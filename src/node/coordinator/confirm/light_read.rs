@@ -1,7 +1,8 @@
 //! Runs a plain read on the answers of its batch's round, without the state of a whole request (a *light read*).
 //!
-//! A peer confirms the read if it has every write that this owner had when it asked, and none that this owner lacks. Any
-//! other read starts again as an ordinary request, which compares rows, repairs them and brings in fallback nodes.
+//! A peer confirms the read if, for the whole partition, it has every write that this owner had when it asked, and none that
+//! this owner lacks. Any other read starts again as an ordinary request,
+//! which compares rows, repairs them and brings in fallback nodes.
 
 use std::mem::discriminant;
 use std::sync::Arc;
@@ -44,7 +45,8 @@ pub(crate) struct AfterRound {
 pub(in crate::node::coordinator) type LastAnswer = Option<(RequestTicket, usize)>;
 
 impl Confirmer {
-    /// Lets a read without terms wait in the batch's round, or else returns it. Its sender waits for `remaining_us`.
+    /// Lets a read without a session token, maximum age or fallback level wait in the batch's round. Returns the read if it must
+    /// take the general path instead. Its sender waits for `remaining_us`.
     pub(in crate::node::coordinator) fn read_lightly(
         &mut self,
         cx: &mut RequestContext,

@@ -30,7 +30,7 @@ use crate::wire::message::Ticket;
 pub(crate) struct Confirmer {
     rounds: round::Rounds,
     questions: confirmation::Questions,
-    /// The time of arrival and the confirmation of each unit's probe.
+    /// The time of arrival and the confirmation of each probe: the request that checks an owner before a unit sends its bundle.
     probes: BTreeMap<(Partition, u64), (u64, Confirmation)>,
     interruption: doubts::Interruption,
     vouchers: voucher::Vouchers,

@@ -114,7 +114,7 @@ pub(in crate::node::coordinator) fn revise(
         return Ok(decision);
     };
     let removed: Option<BTreeSet<&Path>> = match &decision {
-        WriteDecision::Unchanged(_) | WriteDecision::Confirm(_) => None,
+        WriteDecision::Unchanged(_) | WriteDecision::ReplicateExisting(_) => None,
         WriteDecision::Replicate(delta, _) => {
             let effects = delta.mutations.iter().flat_map(|mutation| &mutation.effects);
             Some(effects.filter(|effect| effect.put.is_none()).map(|effect| &effect.path).collect_tree())
@@ -158,7 +158,7 @@ pub(in crate::node::coordinator) fn revise(
     let removals = unshared.removed.into_iter();
     *surplus = removals.map(|(path, dots)| Effect { path, removes: dots.into_iter().collect(), put: None }).collect();
     Ok(match decision {
-        WriteDecision::Unchanged(reply) if differs => WriteDecision::Confirm(reply),
+        WriteDecision::Unchanged(reply) if differs => WriteDecision::ReplicateExisting(reply),
         decision => decision,
     })
 }

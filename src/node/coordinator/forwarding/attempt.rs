@@ -58,7 +58,7 @@ enum Progress {
     /// The request waits for a way to its owner.
     #[default]
     Held,
-    /// The request was sent without a lease, so it cannot run.
+    /// The request was sent with a lease end of 0. The owner refuses it, which shows that the owner is alive.
     Void,
     Sent,
     /// The request was sent more than once under its ticket.
@@ -82,12 +82,13 @@ pub(in crate::node::coordinator) struct Attempt {
     resends: u8,
     /// The number of leases that have proved too short. Each doubles the next one.
     lapses: u8,
-    /// True once the owner has reported that it no longer has the reply. The next check retries the request.
+    /// True once the owner has reported that it keeps no reply under this ticket. The next check retries the request.
     is_reply_lost: bool,
 }
 
 impl Attempt {
-    /// Starts an attempt without a lease. The last one may have had another rule, because a lost record can lower the version.
+    /// Starts an attempt below cluster version 9, which has no leases. The last one may have had another rule,
+    /// because a lost record can lower the version.
     pub fn begin_timed(&mut self) {
         *self = Self { rule: Rule::Timed, progress: Progress::Sent, resends: self.resends, ..Self::default() };
     }
@@ -219,8 +220,9 @@ impl Forwarder {
         Ok(ticket)
     }
 
-    /// Returns true for a pop or a `PFADD` whose owner may have failed unnoticed, because either fails without an answer. The check costs
-    /// another owner only the round trip that its voucher saves, and any other node makes it only nearby.
+    /// Returns true if a pop or a `PFADD` must first check that its owner is alive, by a send that the owner refuses. An unanswered
+    /// attempt would have an unknown outcome. The check costs another owner only the round trip that its voucher saves, and any
+    /// other node makes it only if the owner is nearby.
     /// `LocalQuorum` allows no second round trip to another zone.
     fn needs_sign_of_life(&self, cx: &RequestContext, running: &InFlightRequest, to: NodeId) -> bool {
         let is_irreversible_addition =
@@ -431,7 +433,8 @@ impl Forwarder {
         }
     }
 
-    /// Handles an owner's report that it no longer has the reply. If the direct link works, that reply may still arrive.
+    /// Handles an owner's report that it has finished the request, and keeps no reply under its ticket. That is normal after a
+    /// successful write. If the direct link works, the reply may still arrive.
     pub(super) fn handle_reply_lost(&mut self, cx: &mut RequestContext, way: Way, ticket: Ticket) -> Step {
         let Some(mut running) = unpark_forwarded(cx, way.peer, ticket) else { return Ok(Next::Done) };
         if running.is_inquiring() {
@@ -460,7 +463,7 @@ impl Forwarder {
         self.forward_on(cx, running, true)
     }
 
-    /// Continues a request whose owner no longer has the reply. A retry there finds it by the operation ID.
+    /// Continues a request whose owner keeps no reply under its ticket. A retry there finds the reply by the operation ID.
     fn retry_at_same_owner(
         &mut self,
         cx: &mut RequestContext,

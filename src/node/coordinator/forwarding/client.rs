@@ -42,7 +42,7 @@ pub(in crate::node::coordinator) fn responsive_minority(cx: &RequestContext, par
 /// Returns true if a write should fail now, because this node seems cut off and the client can retry elsewhere.
 #[inline]
 pub(in crate::node::coordinator) fn releases_client(cx: &RequestContext, running: &InFlightRequest) -> bool {
-    if !running.lease.is_from_client(running.origin) || running.may_fall_back() {
+    if !running.lease.is_from_client(running.origin) || running.may_lower_level() {
         return false;
     }
     // The owner of a forwarded write may create it until the lease ends.

@@ -5,16 +5,13 @@ use super::inquiry::{Inquiry, pass_inquiry};
 use super::route::is_outsider;
 use super::{Forwarder, expiry, has_leases};
 use crate::data::consistency::{Consistency, Level};
-use crate::data::id::{NodeId, Partition, mix64};
+use crate::data::id::NodeId;
 use crate::data::op::{Outcome, Request, RequestError, Response};
-use crate::data::path::Component;
-use crate::data::rerun::Rerun;
 use crate::data::terms::Proof;
 use crate::node::coordinator::confirm::bounds::holders;
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::errors::in_doubt;
 use crate::node::coordinator::life::admit::check_op_id;
-use crate::node::coordinator::lower_level::expects_lower_level;
 use crate::node::coordinator::next::{Next, Step, pass};
 use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::reply::{push_answer, push_proven};
@@ -24,12 +21,32 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Traffic;
 use crate::ring::capability::Capability;
 use crate::storage::StoreError;
+use crate::wire::bundle::{Decline, Turn};
 use crate::wire::carriers::signal::Signal;
 use crate::wire::forward::{Extra, Forward};
-use crate::wire::levels::LevelBody;
-use crate::wire::message::{Body, Ticket};
+use crate::wire::message::Ticket;
+use crate::wire::unit::{Action, LockId};
 
 impl Forwarder {
+    /// Forwards a client's request for the first time. A bundle is thereby bound to that owner, or declined if the owner may have failed.
+    pub(in crate::node::coordinator) fn forward_first(
+        &mut self,
+        cx: &mut RequestContext,
+        mut running: Box<InFlightRequest>,
+        to: NodeId,
+    ) -> Step {
+        if running.bundle().is_some_and(|bundle| bundle.turn == (Turn::Free { probe: None })) {
+            let needs_probe = self.needs_probe(cx, &running, to);
+            if let Some(Action::Bundle(bundle)) = running.unit.action.as_deref_mut() {
+                bundle.turn = Turn::Free { probe: Some(LockId { unit: 0, node: to }) };
+            }
+            if needs_probe && cx.options.planted != InjectedBug::OwnersNotProbed {
+                return Ok(running.decline(Decline::OwnerUnheard));
+            }
+        }
+        self.forward(cx, running, to, NodeSet::default())
+    }
+
     /// Sends a request to an owner. The request is still in the stage `Forwarded` if that owner has sent it back as waiting.
     pub(in crate::node::coordinator) fn forward(
         &mut self,
@@ -153,7 +170,7 @@ impl Forwarder {
         // A fallback level can also make up for too few owners or zones among enough answers.
         let may_do_better = |error: &RequestError| {
             is_for_lack_of_nodes(error, running.request.consistency)
-                || running.may_fall_back() && matches!(error, RequestError::Timeout { .. })
+                || running.may_lower_level() && matches!(error, RequestError::Timeout { .. })
         };
         let again = again
             || response.result.as_ref().is_err_and(may_do_better)
@@ -166,7 +183,7 @@ impl Forwarder {
             return self.forward_on(cx, running, unknown);
         }
         let Response { result, mut receipt } = response;
-        if running.falls_back_on(&result) && proof.as_ref().is_none_or(|proof| proof.error.is_none()) {
+        if running.lowers_level_on(&result) && proof.as_ref().is_none_or(|proof| proof.error.is_none()) {
             return Ok(Next::LowerLevel(running));
         }
         let mut running = pass!(pass_inquiry(cx, running, &result));

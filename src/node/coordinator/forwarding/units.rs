@@ -18,9 +18,8 @@ use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::node::coordinator::stand_ins::check_reachable;
 use crate::node::coordinator::unit::bundle::HEARD_US;
 use crate::node::coordinator::unit::lock::waited_too_long;
-use crate::node::injected_bugs::InjectedBug;
-use crate::wire::bundle::{Bundle, Decline, Turn, Verdict};
-use crate::wire::unit::{Action, LockId};
+use crate::wire::bundle::{Bundle, Verdict};
+use crate::wire::unit::Action;
 
 /// A request that waits for a locked key at an owner is not forwarded again if it has less time than this left.
 const FORWARD_AGAIN_US_MIN: u64 = 10_000;
@@ -37,27 +36,8 @@ impl InFlightRequest {
 }
 
 impl Forwarder {
-    /// Forwards a client's request. A bundle is thereby bound to that owner, or declined if the owner may have failed.
-    pub(in crate::node::coordinator) fn forward_first(
-        &mut self,
-        cx: &mut RequestContext,
-        mut running: Box<InFlightRequest>,
-        to: NodeId,
-    ) -> Step {
-        if running.bundle().is_some_and(|bundle| bundle.turn == (Turn::Free { probe: None })) {
-            let needs_probe = self.needs_probe(cx, &running, to);
-            if let Some(Action::Bundle(bundle)) = running.unit.action.as_deref_mut() {
-                bundle.turn = Turn::Free { probe: Some(LockId { unit: 0, node: to }) };
-            }
-            if needs_probe && cx.options.planted != InjectedBug::OwnersNotProbed {
-                return Ok(running.decline(Decline::OwnerUnheard));
-            }
-        }
-        self.forward(cx, running, to, NodeSet::default())
-    }
-
     /// Returns true if a bundle must wait for a probe, because its owner `to` may have failed unnoticed.
-    fn needs_probe(&self, cx: &RequestContext, running: &InFlightRequest, to: NodeId) -> bool {
+    pub(super) fn needs_probe(&self, cx: &RequestContext, running: &InFlightRequest, to: NodeId) -> bool {
         let age_max_us = if running.has_lower_level() {
             // A fallback level is meant for faults, so a failure may go unnoticed for at most one more round trip.
             cx.peers.round_trip_us(to)

@@ -22,7 +22,7 @@ use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::read::level::Breadth;
 use crate::node::coordinator::reply::push_answer;
 use crate::node::coordinator::request::{
-    InFlightRequest, Paging, Probe, Provisional, Stage, Timestamping, orders_writes,
+    ExtraRead, InFlightRequest, Paging, Provisional, Stage, Timestamping, orders_writes,
 };
 use crate::node::coordinator::retry::attempts::Earlier;
 use crate::node::coordinator::unit::lock::UnitRole;
@@ -94,7 +94,7 @@ impl InFlightRequest {
             cancelled: false,
             timestamping: Timestamping::default(),
             paging: Paging::default(),
-            probe: Probe { numeric_recheck, ..Probe::default() },
+            extra_read: ExtraRead { numeric_recheck, ..ExtraRead::default() },
             provisional: Provisional::default(),
 
             unit: UnitRole::new(action),

@@ -1,16 +1,18 @@
 //! The life of a request, from its admission to its reply.
 //!
 //! A part of the coordinator does one step for a request, and returns what happens [`Next`]. [`Lifecycle::run`] passes the request to
-//! the part for that step, until the request waits or has its reply. Only this folder calls more than one part.
+//! the part for that step, until the request waits or has its reply. Only this folder moves a request from one part to
+//! another. Parts also share functions that have no state.
 //!
 //! | Request | Steps |
 //! |---|---|
-//! | `GET` at `quorum` | `Begin`, `Wait` for the other owners, `Decide`, `Answer`, `Finish` |
+//! | `GET` whose replies differ | `Begin`, `Wait` for rows, `Decide`, `Deduplicate`, `Answer`, `Finish` |
 //! | `SADD` at its first owner | `Begin`, `Decide`, `FindAttempt`, `Write`, `Stored`, `Replicate`, `Wait`, `Finish` |
 //! | `SADD` at another node | `Wait` for the first owner, whose reply `Forwarder::take_forward_reply` passes on |
-//! | The retry of a pop that has run | `Begin`, `Wait`, `Decide`, `FindAttempt`, `Duplicate`, `Replicate`, `Wait`, `Recall`, `Finish` |
+//! | The retry of a pop that has run | `Begin`, `Wait` for a confirmation, `Begin`, `Wait` for rows, `Decide`, `FindAttempt`, `Duplicate`, `Replicate`, `Wait`, `Recall`, `Wait`, `Finish` |
 //!
-//! In a healthy cluster, `admit` lets most plain reads and plain `SET`s skip these steps (`confirm::light_read`, `write::light_write`).
+//! In a healthy cluster, `admit` lets most plain reads skip these steps (`confirm::light_read`). So does a plain `SET` at its first
+//! owner (`write::light_write`), unless another owner has forwarded it with its causal context (`confirm::voucher`).
 //! A request that waits continues with a message (`messages`), or with a timer or a fault (`timers`).
 
 pub(super) mod admit;
@@ -52,7 +54,7 @@ use super::waiting::key_lock::await_key;
 use super::waiting::serial_decision::pass_decision;
 use super::write::build::{Change, PreRead, StoredWrite, plan_write, store_expiring_rows, store_write};
 use super::write::replicate::replicate;
-use super::{Origin, ROUNDS_MAX, missing};
+use super::{Origin, missing};
 use crate::data::op::{Outcome, Reply, Request, RequestError, Response};
 use crate::storage::StoreError;
 
@@ -168,8 +170,8 @@ impl Lifecycle {
             return Ok(Next::Finish(running, Err(error)));
         }
         // An addition that has begun to read other owners keeps to that in its further phases.
-        running.probe.doubts_copy =
-            running.probe.doubts_copy && running.is_ordered_write(cx) || self.confirmer.doubts_copy(cx, &running)?;
+        running.extra_read.doubts_copy = running.extra_read.doubts_copy && running.is_ordered_write(cx)
+            || self.confirmer.doubts_copy(cx, &running)?;
         if running.may_be_confirmed() {
             let of_lock = self.units.confirmation_of(&running);
             running = pass!(self.confirmer.pass_confirmation(cx, running, demand.is_some(), of_lock)?);
@@ -302,7 +304,7 @@ impl Lifecycle {
         mut running: Box<InFlightRequest>,
         result: Result<Reply, RequestError>,
     ) -> Step {
-        if running.falls_back_on(&result) {
+        if running.lowers_level_on(&result) {
             return Ok(Next::LowerLevel(running));
         }
         running.settlement(&result).mark(cx, &mut running.receipt);

@@ -123,7 +123,7 @@ impl Lifecycle {
         self.forwarder.search_ahead(cx, node);
         self.end_light_waits(cx, node)?;
         let awaits = |running: &InFlightRequest| running.stage.awaited().contains(&node);
-        for ticket in cx.requests.select(|running| running.may_fall_back() || awaits(running)) {
+        for ticket in cx.requests.select(|running| running.may_lower_level() || awaits(running)) {
             let Some(mut running) = cx.requests.unpark(ticket) else { continue };
             review_lower_level(cx, &mut running);
             let next = if releases_client(cx, &running) {

@@ -13,7 +13,7 @@ use crate::data::object::Object;
 use crate::data::op::Reply;
 use crate::data::path::Component;
 use crate::node::coordinator::context::RequestContext;
-use crate::node::coordinator::request::{InFlightRequest, ProbeState};
+use crate::node::coordinator::request::{ExtraReadState, InFlightRequest};
 use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::retry::duplicate::EarlierAttempt;
 use crate::node::injected_bugs::InjectedBug;
@@ -27,11 +27,11 @@ use crate::wire::message::{PAGE_BYTES, Scope};
 /// The next step of a request whose read phase has ended.
 pub(in crate::node::coordinator) enum ReadDecision {
     Restart(Restart),
-    /// All owners hold the same string.
+    /// The owners that replied hold the same string.
     Reply(Reply),
     /// The phase was a probe for other data types, or for a live entry.
     Probed(Object, AsOf),
-    /// All owners hold these rows.
+    /// The owners that replied hold these rows.
     Agreed(Object),
     Merged(Merged),
 }
@@ -125,7 +125,7 @@ pub(super) fn merge_replies(
         }
         // If no increment can be counted twice, the replies need not be distinguished.
         if agreed && now.counted_beside().is_empty() {
-            if matches!(running.probe.state, ProbeState::Reading(_)) {
+            if matches!(running.extra_read.state, ExtraReadState::Reading(_)) {
                 return Ok(ReadDecision::Probed(now, as_of));
             }
             running.paging.next_cursor = scope.end(now.rows.iter());
@@ -176,7 +176,7 @@ pub(super) fn merge_replies(
     } else {
         merge::join(&held, &hinted, &scope)
     };
-    if matches!(running.probe.state, ProbeState::Reading(_)) {
+    if matches!(running.extra_read.state, ExtraReadState::Reading(_)) {
         return Ok(ReadDecision::Probed(object, as_of));
     }
     // An operation that was already applied needs no further rows.

@@ -19,7 +19,7 @@ use crate::node::coordinator::confirm::unshared;
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::errors::too_many_entries;
 use crate::node::coordinator::next::{Next, Step, pass};
-use crate::node::coordinator::request::{InFlightRequest, ProbeState};
+use crate::node::coordinator::request::{ExtraReadState, InFlightRequest};
 use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::retry::counter_dedup::link_own_copies;
 use crate::node::coordinator::stand_ins::check_reachable;
@@ -111,7 +111,7 @@ pub(in crate::node::coordinator) fn prepare_write(
     }
     // A session's value must also replace the entries that the session has written at other owners.
     if matches!(running.needs.handling, Handling::Replaces { tests_existence, .. } if tests_existence || has_demand)
-        && matches!(running.probe.state, ProbeState::Local)
+        && matches!(running.extra_read.state, ExtraReadState::Local)
     {
         // A replica without rows of another type may have missed their creation; a replica with them, their
         // removal.
@@ -202,18 +202,18 @@ pub(super) fn schedule_read_repair(
 /// request continues with the result, `object`, unless the probe read only the key's first rows and may have missed
 /// live ones. In that case the probe is repeated for all rows.
 fn finish_probe(running: Box<InFlightRequest>, object: Object, as_of: AsOf) -> Step {
-    let at_a_glance = matches!(running.probe.state, ProbeState::Reading(Scope::Glance));
+    let at_a_glance = matches!(running.extra_read.state, ExtraReadState::Reading(Scope::Glance));
     let evaluated = with_expiry(&object, as_of);
     // One live entry of the operation's own type is enough for an anchor.
-    let has_anchor = running.probe.for_anchor && running.needs.rows.has_live(&evaluated, as_of.wall_ms);
+    let has_anchor = running.extra_read.for_anchor && running.needs.rows.has_live(&evaluated, as_of.wall_ms);
     // The merge may have removed the rows that filled one owner's reply.
     let is_emptied = running.paging.truncated && !evaluated.is_visible(as_of.wall_ms);
     let is_incomplete = is_emptied || !has_anchor && hides_some(&evaluated, as_of.wall_ms);
     let may_miss = at_a_glance && (is_incomplete || may_be_reset(&evaluated, as_of.wall_ms));
     drop(evaluated);
     let state = match may_miss {
-        true => ProbeState::Reading(Scope::Everything),
-        false => ProbeState::Done(object),
+        true => ExtraReadState::Reading(Scope::Everything),
+        false => ExtraReadState::Done(object),
     };
     Ok(Next::Restart(running, Restart::Probed(state)))
 }
@@ -230,7 +230,7 @@ pub(in crate::node::coordinator) fn others(
     let Some(own) = rows.components() else { return Ok(Object::default()) };
     let replaces = running.needs.replaces();
     let mut gathered = Object::default();
-    if let ProbeState::Done(object) = &running.probe.state {
+    if let ExtraReadState::Done(object) = &running.extra_read.state {
         gathered = rows.foreign(object, cx.now.wall_ms);
         let mut with_expiry = gathered.clone();
         with_expiry.end_by(cx.as_of(running.partition)?);

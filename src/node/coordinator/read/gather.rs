@@ -19,7 +19,7 @@ use crate::node::coordinator::errors::{effect_lost, too_many_entries};
 use crate::node::coordinator::next::{Next, Step, pass};
 use crate::node::coordinator::node_set::{NodeMap, NodeSet};
 use crate::node::coordinator::quorum::Quorum;
-use crate::node::coordinator::request::{InFlightRequest, ProbeState, REPLY_WAIT_MIN_US, Stage};
+use crate::node::coordinator::request::{ExtraReadState, InFlightRequest, REPLY_WAIT_MIN_US, Stage};
 use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::stand_ins::{check_reachable, fallback_candidates};
 use crate::node::coordinator::waiting::key_lock::await_key;
@@ -63,16 +63,18 @@ pub(in crate::node::coordinator) fn start_reading(
         (quorum, strict) = (Quorum::read(&sloppy, owners(cx.view, partition), running.zone(cx)), false);
         cx.stats.add("lagging_reads_total", 1);
     }
-    let asks_beside = matches!(running.probe.state, ProbeState::Reading(_));
+    let asks_beside = matches!(running.extra_read.state, ExtraReadState::Reading(_));
     let needs_rows = needs.is_read() || needs.has_pre_read();
     let purpose = match needs.is_read() {
         true => Purpose::Read,
         false if needs_rows || demand.is_some() => Purpose::PreRead,
         // A search for an anchor gives up early, and a copy in doubt would then start the key anew without its TTL.
-        false if running.probe.for_anchor && running.probe.doubts_copy && request.fresh => Purpose::Order,
-        false if running.probe.for_anchor && (asks_beside || running.probe.numeric_recheck) => Purpose::Anchor,
-        false if asks_beside || running.probe.numeric_recheck => Purpose::Recheck,
-        false if needs_order(cx, &running) || running.probe.doubts_copy && request.fresh => Purpose::Order,
+        false if running.extra_read.for_anchor && running.extra_read.doubts_copy && request.fresh => Purpose::Order,
+        false if running.extra_read.for_anchor && (asks_beside || running.extra_read.numeric_recheck) => {
+            Purpose::Anchor
+        }
+        false if asks_beside || running.extra_read.numeric_recheck => Purpose::Recheck,
+        false if needs_order(cx, &running) || running.extra_read.doubts_copy && request.fresh => Purpose::Order,
         false => Purpose::Write,
     };
     if purpose == Purpose::Order {
@@ -123,7 +125,7 @@ pub(in crate::node::coordinator) fn start_reading(
         running = pass!(count_locally(cx, running)?);
     }
     let request = &running.request;
-    if owner && alone && is_blind(cx, partition, request, needs)? {
+    if owner && alone && can_skip_read_phase(cx, partition, request, needs)? {
         // The key holds at most a register, so a timestamp later than every row of the partition replaces it.
         running.timestamping.min = running.timestamping.min.max(cx.replica.state(cx.overlay, partition)?.newest);
         running.receipt.needed = quorum.needed();
@@ -142,8 +144,8 @@ pub(in crate::node::coordinator) fn start_reading(
         running.paging.reach = Reach::Rest;
     }
     let wider = if owner { emptying::wider_scope(cx, &running)? } else { None };
-    let scope = match (&running.probe.state, wider) {
-        (ProbeState::Reading(scope), _) => scope.clone(),
+    let scope = match (&running.extra_read.state, wider) {
+        (ExtraReadState::Reading(scope), _) => scope.clone(),
         (_, Some(wider)) => wider,
         _ => super::ranges::scope(
             cx,
@@ -475,7 +477,7 @@ pub(in crate::node::coordinator) fn take_reading(
 ) -> Step {
     let was_searched = reads.searching.remove(from);
     if was_searched && matches!(&result, Ok(Reading { rows: Rows::Hinted { deltas }, .. }) if deltas.is_empty()) {
-        running.probe.without_hints.insert(from);
+        running.extra_read.without_hints.insert(from);
     }
     let Some(place) = reads.asked.get(from).copied() else {
         if was_searched && reads.is_enough() {
@@ -544,11 +546,11 @@ pub(in crate::node::coordinator) fn take_reading(
         // The write needs no stored value, so it must not fail for their size. Its reply then counts the local fields.
         Err(Refusal::TooLarge { .. }) if reads_only_for_reply(cx, &running, &reads) => {
             running.receipt.disagreed.push(from);
-            running.probe.oversized.insert(from);
+            running.extra_read.oversized.insert(from);
             reads.hear(from, ack(cx, from, None, false), false);
         }
         // A probe for an anchor is optional, so an oversized probe counts as a failed reply.
-        Err(Refusal::TooLarge { bytes_max }) if !running.probe.for_anchor => {
+        Err(Refusal::TooLarge { bytes_max }) if !running.extra_read.for_anchor => {
             let error = RequestError::CollectionTooLarge { entries: 0, bytes: bytes_max };
             return Ok(Next::Finish(running, Err(error)));
         }
@@ -617,11 +619,11 @@ fn needs_order(cx: &RequestContext, running: &InFlightRequest) -> bool {
 /// Returns true if an addition reads the other owners for no other reason than a doubt about the local copy. A transaction or
 /// script also reads because it acts on the reply.
 fn reads_only_for_reply(cx: &RequestContext, running: &InFlightRequest, reads: &ReadPhase) -> bool {
-    running.probe.doubts_copy
+    running.extra_read.doubts_copy
         && running.request.fresh
-        && !matches!(running.probe.state, ProbeState::Reading(_))
+        && !matches!(running.extra_read.state, ExtraReadState::Reading(_))
         && running.unit.action.is_none()
-        && !running.probe.numeric_recheck
+        && !running.extra_read.numeric_recheck
         && reads.demand.is_none()
         && !needs_order(cx, running)
 }
@@ -699,7 +701,7 @@ pub(in crate::node::coordinator) fn unasked_owners(
 
 /// Returns true if the write can skip all reads: it is a plain `SET` that needs neither the stored value nor a
 /// search for an earlier attempt of the same request.
-pub(in crate::node::coordinator) fn is_blind(
+pub(in crate::node::coordinator) fn can_skip_read_phase(
     cx: &mut RequestContext,
     partition: Partition,
     request: &Request,

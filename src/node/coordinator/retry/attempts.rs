@@ -2,9 +2,8 @@
 //!
 //! For example, n2 forwards `SADD k a` to n1, which stores it but is not heard. n2 then runs the command itself, and writes a
 //! marker that supersedes the entry of n1. A later `SREM k a` thus holds when that entry arrives. A pop cannot be undone that
-//! way, so it fails instead. `data::rerun` says which rule an operation follows.
-
-use std::sync::Arc;
+//! way, so it runs again only if every owner reports that it lacks the operation (`irreversible`).
+//! `data::rerun` says which rule an operation follows.
 
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::id::{Dot, Incarnation, NodeId, OpId};
@@ -17,7 +16,7 @@ use crate::data::row::{Put, Row};
 use crate::node::coordinator::AWAITED_US;
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::request::InFlightRequest;
-use crate::node::coordinator::store::{encode_for_batch, send_to_owner, spread, store_locally};
+use crate::node::coordinator::store::spread;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
 use crate::ring::capability::Capability;

@@ -25,7 +25,7 @@ use crate::node::coordinator::read::merge::{MissedRemovals, ReplicaRows};
 use crate::node::coordinator::request::{Corrections, ExistingState, InFlightRequest, Payload};
 use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::store::{existing, is_syncing};
-use crate::node::coordinator::{ROUNDS_MAX, ack, first_dot, write_quorum};
+use crate::node::coordinator::{ack, first_dot, write_quorum};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::types::facts::Found;
 use crate::node::types::traces::Traces;

@@ -1,6 +1,7 @@
 //! Gives a retry the reply of the first attempt.
 //!
-//! A small reply (`node::replies`) travels inside the write's delta, unless it becomes a string. The coordinator sends any other
+//! A small reply (`node::replies`) travels inside the write's delta, unless it must be stored as an expiring string under a key of its
+//! own (`ReplyRow`). The coordinator sends any other
 //! reply just ahead of the write, and waits for no acknowledgement. A node that acknowledges the write thus normally has the reply too.
 
 use std::sync::Arc;
@@ -12,7 +13,6 @@ use crate::data::clock::{Hlc, Stamp};
 use crate::data::id::{Incarnation, NodeId, OpId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::op::{Key, Reply, RequestError};
-use crate::node::coordinator::ROUNDS_MAX;
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::next::{Next, Step};
 use crate::node::coordinator::node_set::NodeSet;

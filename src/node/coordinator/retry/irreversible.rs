@@ -55,7 +55,9 @@ impl Retries {
         let writes = match decision {
             WriteDecision::Replicate(..) => true,
             // A quorum would still hold every acknowledged entry that the earlier attempt has taken.
-            WriteDecision::Unchanged(_) | WriteDecision::Confirm(_) if !running.timestamping.retry_read_is_quorum => {
+            WriteDecision::Unchanged(_) | WriteDecision::ReplicateExisting(_)
+                if !running.timestamping.retry_read_is_quorum =>
+            {
                 false
             }
             _ => return decision,

@@ -283,7 +283,7 @@ impl Trial<'_> {
         (running.deadline_us, running.abandoned_us) = (bundle.deadline_us, bundle.abandoned_us);
         running.lease = bundle.lease;
         // A bundle that has already settled for its fallback level has that level in its request.
-        if bundle.may_fall_back() {
+        if bundle.may_lower_level() {
             running.lower_level = bundle.lower_level;
         }
         (running.confirmation, running.skips_key_lock) = (bundle.confirmation.clone(), true);

@@ -22,7 +22,7 @@ use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::forwarding::route::UNRESPONSIVE_US;
 use crate::node::coordinator::next::{Next, Step};
 use crate::node::coordinator::read::phase::ReadPhase;
-use crate::node::coordinator::request::{InFlightRequest, Paging, ProbeState, Stage};
+use crate::node::coordinator::request::{ExtraReadState, InFlightRequest, Paging, Stage};
 use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::unit::lock::REPORT_AFTER_US;
 use crate::ring::capability::Capability;
@@ -178,9 +178,9 @@ fn join_key_queue(
     reads: Option<Box<ReadPhase>>,
 ) -> Next {
     cx.requests.key_locks.entry(running.request.key.clone()).or_default().queue.insert((place_us, ticket));
-    if running.probe.for_anchor && reads.is_none() {
+    if running.extra_read.for_anchor && reads.is_none() {
         // The local replica may have an anchor by the time that this request gets the lock.
-        running.probe.state = ProbeState::Local;
+        running.extra_read.state = ExtraReadState::Local;
     }
     running.stage = Stage::Queued(reads);
     running.wake_us = running.next_lock_check_us(cx);
@@ -232,7 +232,7 @@ fn stuck_holder(cx: &RequestContext, waiter: &InFlightRequest) -> Option<Ticket>
 fn requeue_holder(cx: &mut RequestContext, mut holder: Box<InFlightRequest>) {
     holder.holds_key_lock = false;
     holder.paging = Paging::default();
-    holder.probe.state = ProbeState::Local;
+    holder.extra_read.state = ExtraReadState::Local;
     holder.confirmation.renew();
     let last = cx.requests.key_locks.get(&holder.request.key).and_then(|lock| lock.queue.last());
     let place_us = last.map_or(0, |(place_us, _)| *place_us).max(holder.deadline_us);

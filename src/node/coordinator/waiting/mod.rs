@@ -204,7 +204,7 @@ impl Waiting for Requests {
         for running in self.iter().filter(|running| running.asked_us <= until_us) {
             let mut nodes = running.stage.awaited();
             // This node may be the one that is cut off. The request must not spend one patience on each node in turn.
-            let tries_others = running.may_fall_back() || matches!(running.stage, Stage::Forwarded { .. });
+            let tries_others = running.may_lower_level() || matches!(running.stage, Stage::Forwarded { .. });
             if tries_others && nodes.iter().any(|node| peers.is_late(*node)) {
                 nodes.extend(view.circle(running.partition).filter(|node| view.is_up(*node)).take(PROBED_MAX));
             }

@@ -1,12 +1,10 @@
 //! Plans a write from the merged rows, builds its delta and stores the delta on the coordinator.
 
-use std::sync::Arc;
-
 use super::decision::{Situation, WriteDecision};
 use super::relocate::previous_tally;
 use crate::data::clock::Hlc;
 use crate::data::extended::Access;
-use crate::data::id::{Dot, Incarnation, Partition};
+use crate::data::id::{Dot, Incarnation};
 use crate::data::lifetime::ExpiryCopy;
 use crate::data::mutation::{Basis, Delta, Effect, Entry, Mutation};
 use crate::data::object::Object;
@@ -20,7 +18,7 @@ use crate::node::coordinator::next::{Next, Step};
 use crate::node::coordinator::read::finish::with_expiry;
 use crate::node::coordinator::read::level::Breadth;
 use crate::node::coordinator::read::merge::{self, MissedRemovals};
-use crate::node::coordinator::request::{ExistingState, InFlightRequest, Payload, ProbeState};
+use crate::node::coordinator::request::{ExtraReadState, InFlightRequest, Payload};
 use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::retry::attempts::{Marker, marker};
 use crate::node::coordinator::retry::irreversible::has_outlived_its_key;
@@ -99,7 +97,7 @@ pub(in crate::node::coordinator) fn store_write(
         let (notified, key, operation) = (cx.view.notified(), &running.request.key, running.operation());
         running.notices = match &decision {
             WriteDecision::Replicate(delta, reply) => notices(notified, key, operation, reply, Some(delta)),
-            WriteDecision::Unchanged(reply) | WriteDecision::Confirm(reply) => {
+            WriteDecision::Unchanged(reply) | WriteDecision::ReplicateExisting(reply) => {
                 notices(notified, key, operation, reply, None)
             }
             WriteDecision::Refuse(_) | WriteDecision::WrongType(_) | WriteDecision::Restart(_) => Vec::new(),
@@ -116,7 +114,7 @@ pub(in crate::node::coordinator) fn store_write(
             running.receipt.unchanged = true;
             Ok(Next::Finish(running, Ok(reply)))
         }
-        WriteDecision::Confirm(reply) => confirm(cx, running, object, owner, surplus, reply),
+        WriteDecision::ReplicateExisting(reply) => replicate_existing(cx, running, object, owner, surplus, reply),
         WriteDecision::Replicate(mut delta, reply) => {
             // The earlier removals in a confirmed copy's log are only sent along. If they became part of this mutation, each
             // removal on a busy key would list all the removals before it.
@@ -202,18 +200,18 @@ pub(in crate::node::coordinator) fn plan_write(
         && with_expiry.will_end(wall_ms)
         && !with_expiry.visible_entries(wall_ms).any(|entry| is_open(&entry))
     {
-        match &running.probe.state {
-            ProbeState::Local => return Ok(WriteDecision::Restart(Restart::FindAnchor)),
-            ProbeState::Done(gathered) => {
+        match &running.extra_read.state {
+            ExtraReadState::Local => return Ok(WriteDecision::Restart(Restart::FindAnchor)),
+            ExtraReadState::Done(gathered) => {
                 let mut gathered = gathered.clone();
                 gathered.end_by(as_of);
                 beside = gathered.last_visible(wall_ms);
             }
-            ProbeState::Reading(_) => {}
+            ExtraReadState::Reading(_) => {}
         }
     }
     if running.may_doubt_copy(cx)
-        && !running.probe.doubts_copy
+        && !running.extra_read.doubts_copy
         && running.confirmed.is_none()
         && with_expiry.deadlines().any(|(_, at_ms)| at_ms.is_some_and(|at_ms| at_ms <= wall_ms))
         && beside.is_none()
@@ -222,7 +220,7 @@ pub(in crate::node::coordinator) fn plan_write(
         return Ok(WriteDecision::Restart(Restart::DoubtExpiry));
     }
     // The probe took so long that the client may have retried elsewhere and issued a later write.
-    if (running.probe.for_anchor || running.probe.doubts_copy && running.confirmed.is_none())
+    if (running.extra_read.for_anchor || running.extra_read.doubts_copy && running.confirmed.is_none())
         && request.fresh
         && !running.is_waited_for(cx)
     {
@@ -236,7 +234,7 @@ pub(in crate::node::coordinator) fn plan_write(
     let is_level = owner && !cx.replica.state(cx.overlay, running.partition)?.behind;
     let knows_all = || is_level && cx.view.owners(running.partition).all(|owner| cx.hears(owner));
     let is_checked =
-        cx.replica.incarnation == Incarnation::SERIAL || running.writes_to_majority(cx) && !running.may_fall_back();
+        cx.replica.incarnation == Incarnation::SERIAL || running.writes_to_majority(cx) && !running.may_lower_level();
     let lags = match needs.handling {
         Handling::Replaces { .. } => !(knows_all() && is_checked),
         Handling::DeletesAll => running.may_miss_string(cx),
@@ -250,7 +248,7 @@ pub(in crate::node::coordinator) fn plan_write(
         .flatten()
         .filter(|copy| object.expiry(copy.generation).is_none());
     let pool = (owner && with_expiry.will_end(wall_ms)).then(|| {
-        let probed = if let ProbeState::Done(probed) = &running.probe.state { Some(probed) } else { None };
+        let probed = if let ExtraReadState::Done(probed) = &running.extra_read.state { Some(probed) } else { None };
         // An owner is often unreachable before the view shows it, and each such outage gets its own pool of TTL
         // generations.
         let silence = if knows_all() { 0 } else { cx.peers.silences_ended + 1 };
@@ -315,7 +313,7 @@ pub(in crate::node::coordinator) fn plan_write(
     };
     if let Some(mut basis) = (owner && needs.is_relocatable()).then(|| basis(&facts, &delta)).filter(needs_check) {
         if let Some(beside) = &mut basis.beside {
-            running.provisional.await_all_owners = matches!(running.probe.state, ProbeState::Done(_))
+            running.provisional.await_all_owners = matches!(running.extra_read.state, ExtraReadState::Done(_))
                 || cx.provisional.was_told(running.partition, beside.dot);
             // An anchor that is itself provisional proves nothing, so use its own anchor while that one is live.
             if let Some(first) = cx.provisional.first(running.partition, beside)
@@ -338,13 +336,13 @@ pub(in crate::node::coordinator) fn plan_write(
     let situation = Situation {
         is_first_attempt: running.request.fresh,
         meets_level: running.receipt.disagreed.is_empty() && !needs_fsync,
-        may_recheck: !needs.has_pre_read() && !running.probe.numeric_recheck,
+        may_recheck: !needs.has_pre_read() && !running.extra_read.numeric_recheck,
     };
     Ok(WriteDecision::of(planned, delta, situation))
 }
 
 /// Replicates the rows on which a write had no effect, before it replies.
-fn confirm(
+fn replicate_existing(
     cx: &mut RequestContext,
     mut running: Box<InFlightRequest>,
     object: Object,
@@ -456,7 +454,7 @@ fn repeat_missed_removals(delta: &mut Delta, surplus: Vec<Effect>) {
     let Some(last) = delta.mutations.last().map(|mutation| mutation.dot).filter(|_| !surplus.is_empty()) else {
         return;
     };
-    // As in `confirm`, an empty mutation follows the repetitions.
+    // As in `replicate_existing`, an empty mutation follows the repetitions.
     let mutations = [surplus, Vec::new()].into_iter().zip(last.counter + 1..);
     delta.mutations.extend(mutations.map(|(effects, counter)| Mutation { dot: Dot { counter, ..last }, effects }));
 }

@@ -13,7 +13,7 @@ pub(in crate::node::coordinator) enum WriteDecision {
     /// The write has no effect, and may be answered at once.
     Unchanged(Reply),
     /// The write has no effect on rows that too few replicas may hold, so those rows must be replicated first.
-    Confirm(Reply),
+    ReplicateExisting(Reply),
     Replicate(Delta, Reply),
 }
 
@@ -36,7 +36,7 @@ impl WriteDecision {
             Err(error) => Self::Refuse(error),
             Ok(reply) if !delta.mutations.is_empty() => Self::Replicate(delta, reply),
             Ok(reply) if situation.is_first_attempt && situation.meets_level => Self::Unchanged(reply),
-            Ok(reply) => Self::Confirm(reply),
+            Ok(reply) => Self::ReplicateExisting(reply),
         }
     }
 }
@@ -81,7 +81,7 @@ mod tests {
             let actual = match WriteDecision::of(planned.clone(), delta, situation) {
                 WriteDecision::Replicate(..) => "replicate",
                 WriteDecision::Unchanged(_) => "unchanged",
-                WriteDecision::Confirm(_) => "confirm",
+                WriteDecision::ReplicateExisting(_) => "confirm",
                 WriteDecision::Restart(Restart::RecheckNumber) => "recheck",
                 WriteDecision::Refuse(_) => "refuse",
                 WriteDecision::Restart(_) | WriteDecision::WrongType(_) => "other",

@@ -23,7 +23,7 @@ impl InFlightRequest {
         let exceeded = &round.corrections.exceeded;
         let was_read = self.paging.phases == 0
             && self.unit.action.is_none()
-            && !self.probe.oversized.contains(owner)
+            && !self.extra_read.oversized.contains(owner)
             && self.receipt.acks.iter().any(|ack| ack.node == owner && is_owner(ack));
         exceeded.contains(owner)
             || was_read && !self.is_waited_for(cx)

@@ -20,7 +20,7 @@ use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::forwarding::lease::Lease;
 use crate::node::coordinator::node_set::NodeMap;
 use crate::node::coordinator::quorum::{Owners, Quorum};
-use crate::node::coordinator::read::gather::is_blind;
+use crate::node::coordinator::read::gather::can_skip_read_phase;
 use crate::node::coordinator::reply::push_answer;
 use crate::node::coordinator::request::{Corrections, InFlightRequest, Payload, Replicating, Stage, fallback_after_us};
 use crate::node::coordinator::store::{encode_for_batch, send_to_owner};
@@ -157,7 +157,8 @@ impl Waiting for LightWrites {
     }
 }
 
-/// Stores and sends the first attempt of a `SET` without terms, or else returns it. Its sender waits until `abandoned_us`.
+/// Stores and sends the first attempt of a `SET` without a session token, fallback level or voucher. Returns the request if it
+/// must take the general path instead. Its sender waits until `abandoned_us`.
 pub(in crate::node::coordinator) fn write_lightly(
     cx: &mut RequestContext,
     (origin, partition): (Origin, Partition),
@@ -173,7 +174,7 @@ pub(in crate::node::coordinator) fn write_lightly(
         && (!consistency.owners_only || matches!(origin, Origin::Door { sole: true, .. }))
         && fallback_after_us(cx, remaining_us) >= LIGHT_US
         && is_healthy(cx, partition)
-        && is_blind(cx, partition, &request, needs)?
+        && can_skip_read_phase(cx, partition, &request, needs)?
         && cx.replica.shortcuts.allows(Shortcut::LightWrite);
     if !is_light {
         return Ok(Some(request));

@@ -11,7 +11,7 @@ use super::later_timestamp::weigh_newer_writes;
 use super::relocate::{self, Move};
 use crate::data::clock::Hlc;
 use crate::data::consistency::Level;
-use crate::data::id::{Incarnation, NodeId, Partition};
+use crate::data::id::{NodeId, Partition};
 use crate::data::mutation::{Basis, Delta, Effect, Entry, Mutation};
 use crate::data::object::Object;
 use crate::data::op::{Key, Reply, Request, RequestError};
@@ -27,22 +27,16 @@ use crate::node::coordinator::retry::first_reply::FirstReply;
 use crate::node::coordinator::stand_ins::fallbacks_for_down_owners;
 use crate::node::coordinator::store::{encode_for_batch, is_syncing, send_to_owner, store_locally};
 use crate::node::coordinator::{Origin, ROUNDS_MAX, ack, write_quorum};
-use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::io::Traffic;
 use crate::node::replica::DotAllocator;
 use crate::node::replica::misplaced::EntryHeld;
-use crate::node::shortcuts::Shortcut;
 use crate::node::types::facts::{Facts, Reach};
 use crate::node::types::generation::TargetGeneration;
 use crate::node::types::needs::{Handling, Needs};
-use crate::ring::capability::Capability;
 use crate::ring::record::Phase;
 use crate::storage::StoreError;
-use crate::wire::message::{
-    BESIDE_MAX, Body, Counted, Kept, LogRow, PeerMessage, PlacementReport, Refusal, Role, Scope, Ticket,
-};
-use crate::wire::write_batch::{EncodedDelta, WRITES_MAX};
+use crate::wire::message::{BESIDE_MAX, Body, Counted, Kept, LogRow, PlacementReport, Refusal, Scope, Ticket};
+use crate::wire::write_batch::EncodedDelta;
 
 /// How long the coordinator waits, after the quorum is met, for an owner whose acknowledgement could force a correction
 /// of the write. This is less than [`AWAITED_US`](crate::node::coordinator::AWAITED_US), the time for which the client certainly still
@@ -565,7 +559,7 @@ pub(super) fn fail_quorum(
     mut running: Box<InFlightRequest>,
     replicating: Box<Replicating>,
 ) -> Step {
-    if running.may_fall_back() {
+    if running.may_lower_level() {
         let ticket = cx.ticket();
         return replicate_at_lower_level(cx, ticket, running, replicating);
     }

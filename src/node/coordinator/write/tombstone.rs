@@ -23,7 +23,7 @@ impl InFlightRequest {
     /// Returns true if a pre-read of `heard` owners or a level of the request is below a majority.
     pub(in crate::node::coordinator) fn is_weak_deletion(&self, cx: &RequestContext, heard: usize) -> bool {
         let asked = self.request.consistency.read.needed(cx.view.layout.replicas);
-        heard.min(asked.into()) * 2 <= cx.view.owner_count() || !self.writes_to_majority(cx) || self.may_fall_back()
+        heard.min(asked.into()) * 2 <= cx.view.owner_count() || !self.writes_to_majority(cx) || self.may_lower_level()
     }
 
     /// Returns true if a `DEL` has found no live entry (`object`) on a majority. Its delta then begins with an empty mutation,
@@ -54,7 +54,7 @@ impl InFlightRequest {
         let heard = self.receipt.owners();
         let has_read_circle = heard >= cx.view.owner_count()
             && !cx.view.is_changing()
-            && cx.view.stand_ins(self.partition).all(|node| self.probe.without_hints.contains(node));
+            && cx.view.stand_ins(self.partition).all(|node| self.extra_read.without_hints.contains(node));
         !has_read_circle
             && (cx.view.has(Capability::BlindDeletions) || self.is_weak_deletion(cx, heard))
             && cx.options.planted != InjectedBug::WeakDeletesLeaveNothing
