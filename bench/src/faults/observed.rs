@@ -1,4 +1,4 @@
-//! Derives the faults that the benchmark did not inject from the nodes' failure detectors.
+//! Derives the faults that the benchmark did not inject from the nodes' failure detectors and links.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,11 +12,14 @@ const FAULTS_MAX: usize = 200;
 /// The longest description of an observed fault, in characters.
 const TEXT_MAX: usize = 200;
 
-/// Returns each node that replied with each peer that it considers down, or `None` if no node replied.
+/// Returns each node that replied with each peer that it considers down or has no link to, or `None` if no node replied.
+///
+/// The failure detector calls a peer up if any member reaches it, so only the closed link shows a cut that a relay bridges.
 pub(super) fn down_links(status: &ClusterStatus) -> Option<Links> {
     let statuses = || status.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
     let links = statuses().flat_map(|node| {
-        node.peers.iter().filter(|peer| !peer.up).map(move |peer| (node.name.clone(), peer.name.clone()))
+        let lost = node.peers.iter().filter(|peer| !(peer.up && peer.connected));
+        lost.map(move |peer| (node.name.clone(), peer.name.clone()))
     });
     statuses().next().is_some().then(|| links.collect())
 }
