@@ -31,7 +31,8 @@ Examples:
   tidewater-bench scenarios                              list the built-in scenarios
 
 Developer tools (see docs/benchmarking.md):
-  compare-commands, compare-redis, deletes, floor, growth, micro, outage, overload, scale, soak, tail
+  compare-cassandra, compare-commands, compare-redis, deletes, floor, growth, micro, outage,
+  overload, scale, soak, tail
 
 Help files:
   man-pages DIR, completions SHELL

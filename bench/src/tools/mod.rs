@@ -30,6 +30,7 @@ use crate::cluster::Outcome;
 type Main = fn(&[String]) -> Outcome<()>;
 
 const TOOLS: &[(&str, Main)] = &[
+    ("compare-cassandra", stores::cost::main),
     ("compare-commands", compare_commands::main),
     ("compare-redis", compare_redis::main),
     ("completions", help_files::completions),

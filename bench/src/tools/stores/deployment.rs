@@ -9,6 +9,7 @@ use tidewater::cli::connect::identity;
 use tidewater::devcluster::{ClusterSpec, LocalCluster};
 use tidewater::{Client, ClientOptions};
 
+use super::cassandra::{Cassandra, Level, Tuning};
 use super::etcd;
 use super::programs::{REDIS, TIDEWATER};
 use super::store::{Product, Store};
@@ -32,12 +33,18 @@ fn redis_servers() -> impl Iterator<Item = (usize, SocketAddr)> {
     })
 }
 
+/// Gives Cassandra the fsync policy that Tidewater has at the same level.
+fn cassandra_tuning(level: Level) -> Tuning {
+    Tuning { heap_mib: 1_024, fsync_interval: (level != Level::Serial).then_some(Duration::from_millis(10)) }
+}
+
 /// Describes the settings of the servers and clients for the report.
 pub(super) fn settings(store: Store, redis_flags: &[String]) -> String {
     match store.product() {
         Product::Tidewater { options, .. } => format!("as in tidewater dev; TW.CONSISTENCY {options}"),
         Product::Redis { .. } => format!("{} {}", redis_cluster::SETTINGS, redis_flags.join(" ")).trim_end().to_owned(),
         Product::Etcd => format!("{}; {} leads at the start", etcd::SETTINGS, HOSTS[0]),
+        Product::Cassandra(level) => cassandra_tuning(level).describe(),
     }
 }
 
@@ -45,19 +52,27 @@ pub(super) enum Deployment {
     Tidewater(Box<Client>),
     Redis(Vec<SocketAddr>),
     Etcd,
+    Cassandra(Cassandra),
 }
 
 impl Deployment {
     /// The calling thread must be in the router's namespace.
     pub(super) async fn start(store: Store, redis_flags: &[String], testbed: &mut Testbed) -> Outcome<Self> {
         match store.product() {
-            Product::Tidewater { nodes, .. } => Self::tidewater(testbed, nodes).await,
+            Product::Tidewater { nodes, .. } => Self::tidewater(testbed, nodes, &[]).await,
             Product::Redis { .. } => Self::redis(testbed, redis_flags).await,
             Product::Etcd => etcd::start(testbed).map(|()| Self::Etcd),
+            Product::Cassandra(level) => {
+                let cassandra = Cassandra::start(testbed, cassandra_tuning(level)).await?;
+                testbed.supervise(cassandra.until_healthy()).await?;
+                testbed.supervise(cassandra.prime(level)).await?;
+                Ok(Self::Cassandra(cassandra))
+            }
         }
     }
 
-    async fn tidewater(testbed: &mut Testbed, nodes: usize) -> Outcome<Self> {
+    /// Every node gets `settings`, each of which is `NAME=VALUE`.
+    pub(super) async fn tidewater(testbed: &mut Testbed, nodes: usize, settings: &[String]) -> Outcome<Self> {
         let spec = ClusterSpec { nodes: Some(nodes as u16), ..ClusterSpec::default() };
         let local = LocalCluster::open(&testbed.data.path().join("data"), &spec, TIDEWATER.find()?)?;
         let seeds: Vec<_> = (0..nodes).map(|number| resp_address(number).to_string()).collect();
@@ -67,7 +82,7 @@ impl Deployment {
         drop(local);
         for (number, config) in configs.into_iter().enumerate() {
             let mut command = TIDEWATER.command()?;
-            command.args(["node", "--config"]).arg(config);
+            command.args(["node", "--config"]).arg(config).args(settings.iter().flat_map(|one| ["--set", one]));
             testbed.start(number % HOSTS.len(), command)?;
         }
         let connect = retry("Tidewater did not start", async || Ok(Client::connect(options.clone()).await?));
@@ -92,20 +107,23 @@ impl Deployment {
     /// Waits until every server takes part. Before that, a read could miss a write that is still being replicated, or
     /// find one on a deposed primary that is about to discard it.
     pub(super) async fn until_healthy(&self) -> Outcome<()> {
-        retry("the store did not become healthy", async || match self {
-            Self::Tidewater(client) => {
-                // A serial read succeeds once the new cluster has finalized its version.
-                for host in 0..HOSTS.len() {
-                    command(&resp_address(host), "TW.WITH SERIAL yes -- GET ready").await?;
-                }
-                let status = ClusterStatus::take(client, Duration::from_secs(1)).await;
-                if status.is_in_sync() { Ok(()) } else { Err("the replicas are not in sync".into()) }
-            }
-            Self::Redis(servers) => redis_cluster::check_whole(servers).await,
-            Self::Etcd => etcd::place_leader().await,
-        })
-        .await
+        const FAILURE: &str = "the store did not become healthy";
+        match self {
+            Self::Tidewater(client) => retry(FAILURE, async || check_tidewater(client).await).await,
+            Self::Redis(servers) => retry(FAILURE, async || redis_cluster::check_whole(servers).await).await,
+            Self::Etcd => retry(FAILURE, etcd::place_leader).await,
+            Self::Cassandra(cassandra) => cassandra.until_healthy().await,
+        }
     }
+}
+
+async fn check_tidewater(client: &Client) -> Outcome<()> {
+    // A serial read succeeds once the new cluster has finalized its version.
+    for host in 0..HOSTS.len() {
+        command(&resp_address(host), "TW.WITH SERIAL yes -- GET ready").await?;
+    }
+    let status = ClusterStatus::take(client, Duration::from_secs(1)).await;
+    if status.is_in_sync() { Ok(()) } else { Err("the replicas are not in sync".into()) }
 }
 
 #[cfg(test)]

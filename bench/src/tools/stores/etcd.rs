@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use super::client::CLIENT_TIMEOUT;
+use super::client::{CLIENT_TIMEOUT, MALFORMED};
 use super::programs::ETCD;
 use super::testbed::Testbed;
 use crate::cluster::Outcome;
@@ -15,7 +15,6 @@ use crate::target::{Call, Refusal, Response};
 
 /// Without a pre-vote, a member that returns from a partition forces an election on the others.
 pub(super) const SETTINGS: &str = "--heartbeat-interval=100 --election-timeout=1000 --pre-vote=true";
-const MALFORMED: Refusal = Refusal { why: "an answer that does not fit", may_have_happened: true };
 
 fn client_url(host: usize) -> String {
     format!("http://{}:2379", address(host))

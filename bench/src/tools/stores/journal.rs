@@ -160,6 +160,9 @@ mod tests {
             (Store::Redis, State::Kept, State::Kept),
             (Store::RedisWait, State::Kept, State::Kept),
             (Store::Etcd, State::Broken, State::Broken),
+            (Store::Cassandra, State::Broken, State::Broken),
+            (Store::CassandraOne, State::Kept, State::Kept),
+            (Store::CassandraSerial, State::Broken, State::Broken),
         ] {
             assert_eq!([lost(store), stale(store)], [([true, false], if_lost), ([false, true], if_stale)], "{store:?}");
         }

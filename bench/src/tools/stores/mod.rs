@@ -1,7 +1,9 @@
-//! `tidewater-bench stores`: runs one fault schedule on Tidewater, Redis Cluster and etcd, with one checker.
+//! `tidewater-bench stores`: runs one fault schedule on Tidewater, Redis Cluster, etcd and Cassandra, with one checker.
 //! `docs/comparing-stores.md` describes the method.
 
+mod cassandra;
 mod client;
+pub(super) mod cost;
 mod deployment;
 mod etcd;
 mod journal;
@@ -35,11 +37,11 @@ use crate::{block_on, stop_signal, unless};
 /// This limit and that of the rate bound the journal.
 const DURATION_MAX: Duration = Duration::from_secs(600);
 
-/// Compare the lost writes and the outages of Tidewater, Redis Cluster and etcd under the same faults (needs root)
+/// Compare the lost writes and the outages of Tidewater, Redis Cluster, etcd and Cassandra under the same faults (needs root)
 #[derive(Parser)]
 #[command(args_override_self = true)]
 struct Options {
-    /// Stores on which the scenario runs, one after another
+    /// Stores on which the scenario runs, one after another; Cassandra needs CASSANDRA_HOME and the Cargo feature `cassandra`
     #[arg(
         long,
         value_name = "STORE,...",
@@ -128,13 +130,7 @@ impl Options {
 
     /// Reports everything that is missing at once, before any store is measured.
     fn check_machine(&self) -> Outcome<()> {
-        let programs = self.stores.iter().map(|store| store.program()).chain([programs::IP]);
-        let mut missing: BTreeSet<_> = programs.filter_map(|program| Some(program.find().err()?.to_string())).collect();
-        if let Err(error) = Namespace::new() {
-            missing.insert(format!(
-                "network namespaces need root ({error}): use sudo or `unshare --map-root-user`; a container needs --privileged"
-            ));
-        }
+        let mut missing = missing_for(&self.stores);
         // A Redis client may have a connection to a server on each host.
         let needed = u64::from(self.rate) * (CLIENT_TIMEOUT.as_secs() + 1) * HOSTS.len() as u64;
         if rlimit::increase_nofile_limit(u64::MAX)? < needed {
@@ -146,6 +142,18 @@ impl Options {
         let advice = "`make bench-stores` fetches the programs without starting a service, and --stores selects fewer.";
         Err(format!("the stores cannot be compared:\n  {}\n{advice}", Vec::from_iter(missing).join("\n  ")).into())
     }
+}
+
+/// Describes each program and right that the machine lacks to start these stores.
+fn missing_for(stores: &[Store]) -> BTreeSet<String> {
+    let errors = stores.iter().map(|store| store.version().err()).chain([programs::IP.find().err()]);
+    let mut missing: BTreeSet<_> = errors.flatten().map(|error| error.to_string()).collect();
+    if let Err(error) = Namespace::new() {
+        missing.insert(format!(
+            "network namespaces need root ({error}): use sudo or `unshare --map-root-user`; a container needs --privileged"
+        ));
+    }
+    missing
 }
 
 pub(super) fn main(words: &[String]) -> Outcome<()> {

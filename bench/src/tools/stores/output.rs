@@ -9,6 +9,7 @@ use crate::report::format::{self, count, share};
 use crate::report::page::{frame, verdict_box};
 use crate::report::plot::{Axis, Look, Marks, Panel, Plot, Scale, Series, Span};
 use crate::report::table::Table;
+use crate::results::Made;
 
 const TITLE: &str = "Stores under the same faults";
 const COLUMNS_NOTE: &str = "Lost: acknowledged writes that were missing at the end. No writes, No reads: the time without \
@@ -64,7 +65,7 @@ fn scenario(results: &Results) -> String {
     )
 }
 
-fn provenance(Results { made, .. }: &Results) -> String {
+pub(super) fn provenance(made: &Made) -> String {
     let commit = if made.commit.is_empty() { String::new() } else { format!(" with commit {}", made.commit) };
     format!("The run began at {}{commit}, on {} cores of {}.", made.started, made.machine.cores, made.machine.processor)
 }
@@ -105,7 +106,7 @@ pub(super) fn markdown(results: &Results) -> String {
         COLUMNS_NOTE.to_owned(),
         event_tables(results, |trial| events::table(&trial.events).markdown()),
         findings(results),
-        provenance(results),
+        provenance(&results.made),
         code(&results.made.command),
     ];
     parts.join("\n\n")
@@ -132,7 +133,7 @@ pub(super) fn page(results: &Results) -> String {
             @for (name, verdict) in &results.verdicts() { (verdict_box(verdict, Some(name))) }
         }
         section { h2 { "Promises and settings" } (promises(results)) }
-        section { h2 { "Setup" } p { (provenance(results)) } p { code { (results.made.command) } } }
+        section { h2 { "Setup" } p { (provenance(&results.made)) } p { code { (results.made.command) } } }
     };
     frame(TITLE, body)
 }

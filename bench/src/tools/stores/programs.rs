@@ -9,6 +9,7 @@ use crate::cluster::Outcome;
 pub(super) const IP: Program = Program { name: "ip", package: Some("iproute2") };
 pub(super) const REDIS: Program = Program { name: "redis-server", package: Some("redis-server") };
 pub(super) const ETCD: Program = Program { name: "etcd", package: Some("etcd-server") };
+pub(super) const JAVA: Program = Program { name: "java", package: Some("openjdk-17-jre-headless") };
 pub(super) const TIDEWATER: Program = Program { name: "tidewater", package: None };
 
 #[derive(Clone, Copy)]

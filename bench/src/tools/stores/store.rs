@@ -2,7 +2,9 @@
 
 use clap::ValueEnum;
 
-use super::programs::{ETCD, Program, REDIS, TIDEWATER};
+use super::cassandra::{Installation, Level};
+use super::programs::{ETCD, REDIS, TIDEWATER};
+use crate::cluster::Outcome;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Store {
@@ -14,6 +16,9 @@ pub(super) enum Store {
     Redis,
     RedisWait,
     Etcd,
+    Cassandra,
+    CassandraOne,
+    CassandraSerial,
 }
 
 pub(super) enum Product {
@@ -27,6 +32,7 @@ pub(super) enum Product {
         wait: u32,
     },
     Etcd,
+    Cassandra(Level),
 }
 
 impl Store {
@@ -45,6 +51,9 @@ impl Store {
             Self::Redis => "Redis Cluster",
             Self::RedisWait => "Redis Cluster, WAIT 1",
             Self::Etcd => "etcd",
+            Self::Cassandra => "Cassandra, QUORUM",
+            Self::CassandraOne => "Cassandra, ONE",
+            Self::CassandraSerial => "Cassandra, SERIAL",
         }
     }
 
@@ -58,14 +67,19 @@ impl Store {
             Self::Redis => Product::Redis { wait: 0 },
             Self::RedisWait => Product::Redis { wait: 1 },
             Self::Etcd => Product::Etcd,
+            Self::Cassandra => Product::Cassandra(Level::Quorum),
+            Self::CassandraOne => Product::Cassandra(Level::One),
+            Self::CassandraSerial => Product::Cassandra(Level::Serial),
         }
     }
 
-    pub(super) fn program(self) -> Program {
+    /// Returns the server's name and version, or an error that says how to get the server.
+    pub(super) fn version(self) -> Outcome<String> {
         match self.product() {
-            Product::Tidewater { .. } => TIDEWATER,
-            Product::Redis { .. } => REDIS,
-            Product::Etcd => ETCD,
+            Product::Tidewater { .. } => TIDEWATER.version(),
+            Product::Redis { .. } => REDIS.version(),
+            Product::Etcd => ETCD.version(),
+            Product::Cassandra(_) => Ok(Installation::find()?.version()),
         }
     }
 
@@ -96,11 +110,23 @@ impl Store {
             Self::Etcd => {
                 "The whole store is linearizable. Two of the three members have fsynced an acknowledged write."
             }
+            Self::Cassandra => {
+                "Two of the three nodes have an acknowledged write, without an fsync, and later reads see it. A killed \
+                 node may forget its last 10 ms, so killing both at once can break this promise."
+            }
+            Self::CassandraOne => {
+                "One node has an acknowledged write, without an fsync, and keeps hints for the others. A kill may lose \
+                 it, and reads may be stale."
+            }
+            Self::CassandraSerial => {
+                "Each key is linearizable, because writes are lightweight transactions and reads are at SERIAL. Two of \
+                 the three nodes have fsynced an acknowledged write."
+            }
         }
     }
 
     pub(super) fn may_lose_writes(self) -> bool {
-        matches!(self, Self::Redis | Self::RedisWait)
+        matches!(self, Self::Redis | Self::RedisWait | Self::CassandraOne)
     }
 
     pub(super) fn may_read_stale(self) -> bool {

@@ -57,6 +57,21 @@ impl Testbed {
         Ok(())
     }
 
+    /// Returns the process ID of a running server. Servers are numbered from 0, in the order of their first start.
+    pub(super) fn pid(&self, server: usize) -> Option<u32> {
+        self.servers[server].child.as_ref().map(Process::id)
+    }
+
+    pub(super) fn kill(&mut self, server: usize) {
+        self.servers[server].child = None;
+    }
+
+    pub(super) fn restart(&mut self, server: usize) -> Outcome<()> {
+        let server = &mut self.servers[server];
+        server.child = Some(Process::spawn(&mut server.command)?);
+        Ok(())
+    }
+
     /// Runs `work`, but fails as soon as a server has exited by itself.
     pub(super) async fn supervise<T>(&mut self, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
         let mut work = std::pin::pin!(work);

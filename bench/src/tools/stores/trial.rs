@@ -60,7 +60,7 @@ struct Load {
 impl Plan {
     /// Leaves the calling thread in the router's namespace, from which it can reach only the testbed.
     pub(super) async fn run(&self, store: Store, logs: &Path) -> Outcome<Trial> {
-        let version = store.program().version()?;
+        let version = store.version()?;
         let mut testbed = Testbed::new(logs)?;
         testbed.network.router.enter()?;
         let deployment = Deployment::start(store, &self.redis_flags, &mut testbed).await?;
@@ -150,7 +150,7 @@ impl Load {
     }
 
     async fn read_back(&self) -> Outcome<()> {
-        let client = &Client::new(self.store, 0).await?;
+        let client = &Client::for_final_reads(self.store).await?;
         let entries = lock(&self.journal).entries.clone();
         let writes = stream::iter(entries.into_iter().enumerate().filter(|(_, entry)| entry.is_write).map(Ok));
         let reads = each::drive(repeat_n(client, READERS), writes, async |client, (at, entry)| {
