@@ -35,7 +35,7 @@ pub(in crate::node::coordinator) enum Affinity {
 enum Role {
     FirstOwner,
     OtherOwner,
-    NoOwner,
+    OtherNode,
 }
 
 /// Everything about a request that decides its route.
@@ -72,8 +72,8 @@ impl Case {
             (Role::FirstOwner, _) | (Role::OtherOwner, Affinity::None) => Target::ThisNode,
             (Role::OtherOwner, _) if self.removes_from_one_replica => Target::ThisNode,
             (Role::OtherOwner, Affinity::Preferred) if self.is_hurried => Target::ThisNode,
-            (Role::NoOwner, _) if self.reads_one_replica => Target::UsualOwner,
-            (Role::NoOwner, Affinity::None) => Target::AnyOwner,
+            (Role::OtherNode, _) if self.reads_one_replica => Target::UsualOwner,
+            (Role::OtherNode, Affinity::None) => Target::AnyOwner,
             (_, Affinity::Preferred | Affinity::Required) => Target::FirstOwner,
         }
     }
@@ -83,7 +83,7 @@ impl Case {
         let role = match cx.view.coordinators(running.partition).position(|owner| owner == cx.options.me) {
             Some(0) => Role::FirstOwner,
             Some(_) => Role::OtherOwner,
-            None => Role::NoOwner,
+            None => Role::OtherNode,
         };
         let avoids_replay = cx.replica.is_replaying(running.partition)
             && running.unit.action.is_none()
@@ -308,7 +308,7 @@ mod tests {
             ("a repeated LPOP", Case { is_hurried: true, ..case(Required) }, [ThisNode, FirstOwner, FirstOwner]),
             ("SREM that reads one", weak_removal, [ThisNode, ThisNode, FirstOwner]),
         ] {
-            let roles = [Role::FirstOwner, Role::OtherOwner, Role::NoOwner];
+            let roles = [Role::FirstOwner, Role::OtherOwner, Role::OtherNode];
             assert_eq!(roles.map(|role| Case { role, ..case }.target()), targets, "{request}");
         }
     }
