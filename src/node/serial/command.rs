@@ -88,6 +88,10 @@ impl Command {
         }
     }
 
+    pub fn timeout_us(&self) -> u64 {
+        self.deadline_us.saturating_sub(self.started_us)
+    }
+
     pub fn request(&self) -> Option<&Request> {
         match &self.task {
             Task::Single(call) | Task::Step(call, _) => Some(&call.request),

@@ -318,7 +318,7 @@ impl Serial {
         let forwarded = Forwarded {
             ticket: self.next,
             task: command.task.clone(),
-            timeout_us: left_us - ANSWER_US.min(left_us / 8) / (command.path.len() as u64 + 1),
+            timeout_us: left_us - answer_us(left_us) / (command.path.len() as u64 + 1),
             expires_ms: cx.now.wall_ms + left_us / 1_000,
             path: command.path.iter().copied().chain([cx.options.me]).collect(),
         };
@@ -436,5 +436,10 @@ fn is_circling(command: &Command) -> bool {
 
 /// Returns true if a refusal should go to the client, because another attempt could only end as an unknown outcome.
 fn is_decisive(cx: &SerialContext, command: &Command) -> bool {
-    command.deadline_us <= cx.now.mono_us + 2 * ANSWER_US
+    command.deadline_us <= cx.now.mono_us + 2 * answer_us(command.timeout_us())
+}
+
+/// Returns the time that is kept for a refusal, of `span_us`.
+fn answer_us(span_us: u64) -> u64 {
+    ANSWER_US.min(span_us / 8)
 }

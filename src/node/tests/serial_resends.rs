@@ -2,7 +2,7 @@
 
 use super::serial::{increment, serial};
 use super::*;
-use crate::data::op::Outcome;
+use crate::data::op::{Outcome, RequestError};
 use crate::wire::levels::LevelBody;
 use crate::wire::serial::{Ballot, Objection, SerialBody};
 
@@ -171,4 +171,26 @@ fn the_late_answer_to_a_first_attempt_completes_the_resent_write() {
     assert_eq!(cluster.count("serial_resends_total"), 1);
     (0..200).for_each(|_| cluster.tick(10));
     assert_eq!(cluster.serially(0, Op::Get), Ok(text("2")));
+}
+
+#[test]
+fn a_command_with_a_short_timeout_is_routed_again_after_an_early_refusal() {
+    let mut cluster = Cluster { delay_us: 30_000, ..led_by_first_owner(InjectedBug::None) };
+    let request = Request { timeout_us: 400_000, ..cluster.request("k", Op::Get, Consistency::default()) };
+    let (ticket, mut is_refused) = (cluster.submit(3, request, serial()), false);
+    // A leader whose clock is ahead ends a forwarded command early, with a refusal like this.
+    let refusal = RequestError::Unavailable { needed: 2, reachable: 1, missing: vec!["n2 (no vote)".into()] };
+    for _ in 0..200 {
+        for (_, event) in cluster.queue.values_mut() {
+            if let Some(Event::Peer(Received { message: Message::Level(message), .. })) = event
+                && let LevelBody::Serial(SerialBody::Answer { answer, .. }) = &mut message.body
+                && !std::mem::replace(&mut is_refused, true)
+            {
+                (answer.response.result, answer.place) = (Err(refusal.clone()), None);
+            }
+        }
+        cluster.tick(1);
+    }
+    assert!(is_refused);
+    assert_eq!(cluster.answer(ticket).0.result, Ok(text("1")));
 }
