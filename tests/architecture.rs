@@ -342,8 +342,11 @@ fn only_the_carriers_know_the_texts_that_steer_retries() {
                 ["== RequestError::", "!= RequestError::", "== Err(RequestError::"].iter().any(|start| {
                     line.split(start).skip(1).any(|rest| rest.starts_with(|first: char| first.is_ascii_lowercase()))
                 });
-            let reads_text = ["cause ==", "cause.contains", "cause.starts_with", "cause.ends_with"];
-            if equals_error || reads_text.iter().any(|test| line.contains(test)) {
+            // A comparison with an enum's variant reads no text.
+            let equals_text =
+                line.split("cause == ").skip(1).any(|rest| !rest.split(' ').take(1).any(|it| it.contains("::")));
+            let reads_text = ["cause.contains", "cause.starts_with", "cause.ends_with"];
+            if equals_error || equals_text || reads_text.iter().any(|test| line.contains(test)) {
                 violations.push(format!("src/{}:{at}: the text of an error is compared; use its Signal", source.name));
             }
         }
