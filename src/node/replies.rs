@@ -1,11 +1,11 @@
 //! Keeps the reply to a write under its operation ID, so that a retry gets the same reply.
 //!
-//! A client may retry for minutes, so its reply is *stored*: it is an expiring string in a reserved namespace, in the
-//! partition of the written key, and is replicated, repaired, moved and collected like any other value. A node retries for
-//! its client only within the request's timeout, so memory is enough for that reply ([`RecentReplies`]).
+//! A reply is kept in one of two places, and a retry reads both with one message.
 //!
-//! Most pops are never retried. The first attempt of one therefore stores a small reply in the record of its operation ID, and only
-//! a retry turns it into a string.
+//! - The **record** of the operation ID holds a small reply, which travels wherever the ID does. The record is on disk if the ID is,
+//!   and otherwise in memory ([`RecentReplies`]), because a node retries for its client only within the request's timeout.
+//! - Any other reply is an expiring **string** in a reserved namespace, in the partition of the written key ([`ReplyRow`]). It is
+//!   replicated, repaired, moved and collected like any other value.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::LazyLock;
@@ -18,7 +18,7 @@ use super::removal_notes::Removed;
 use super::replica::{DotAllocator, RECENT_US};
 use super::types::mutations::Mutations;
 use crate::data::clock::Stamp;
-use crate::data::id::{Dot, Namespace, OpId, hash64};
+use crate::data::id::{Dot, Namespace, OpId, Partition, hash64};
 use crate::data::mutation::{Delta, Mutation};
 use crate::data::object::Object;
 use crate::data::op::{Condition, Key, Op, Reply, Request, RequestError, SetExpiry};
@@ -129,9 +129,12 @@ impl ReplyRow {
 
     /// Returns the key of the row for `request`, from cluster version 8 on.
     pub fn key_of(request: &Request, view: &View) -> Option<Key> {
-        // Replicas recognize an ID anywhere in its partition, so a write to any key there must find this row.
-        let first_slot = *slots_of(view.partition_of(&request.key.bytes), view.layout.partitions).start();
-        Some(reserved_key(first_slot, &[&request.op_id?.0]))
+        Some(Self::key_in(view.partition_of(&request.key.bytes), request.op_id?, view))
+    }
+
+    /// Replicas recognize an ID anywhere in its partition, so a write to any key there must find the same row.
+    pub fn key_in(partition: Partition, op_id: OpId, view: &View) -> Key {
+        reserved_key(*slots_of(partition, view.layout.partitions).start(), &[&op_id.0])
     }
 
     /// Returns the row that an attempt before `upgrade finalize` has used.
@@ -249,6 +252,10 @@ impl NewestReply {
 
     pub fn add(&mut self, copy: Option<(Stamp, Bytes)>) {
         self.0 = self.0.take().max(copy);
+    }
+
+    pub fn into_copy(self) -> Option<(Stamp, Bytes)> {
+        self.0
     }
 
     pub fn value(&self) -> Option<Bytes> {

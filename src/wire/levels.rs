@@ -49,7 +49,7 @@ pub(crate) enum LevelBody {
     /// the release of protocol 7 omits them from other reads.
     DecidedRead(Box<Body>),
     /// Needs cluster version 8.
-    RecentReply(RecentReply),
+    ReleasedReply(ReleasedReply),
     /// Asks an owner for its causal context. Only nodes of protocol 8 send it, and they read rows if they get none.
     AskContext {
         ticket: Ticket,
@@ -127,10 +127,10 @@ pub(crate) struct EarlyReply {
     pub last: Dot,
 }
 
-/// A message about the reply to a write that a node may repeat for its client (see `node::replies`). Each copy of the
-/// encoded reply has the timestamp of the round that produced it.
+/// A message with which a node of protocol 8 or 9 keeps or seeks the reply to a write. Newer nodes send only `Found`, in
+/// answer to `Ask`. Each copy of the encoded reply has the timestamp of the round that produced it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub(crate) enum RecentReply {
+pub(crate) enum ReleasedReply {
     Keep { op_id: OpId, copy: (Stamp, Bytes) },
     Ask { ticket: Ticket, op_id: OpId },
     Found { ticket: Ticket, copy: Option<(Stamp, Bytes)> },

@@ -65,7 +65,6 @@ pub(crate) struct Health {
 #[derive(Default)]
 struct Peer {
     latency: Latency,
-    heard_us: u64,
     answered_us: u64,
     /// The partition of a recent question. It takes a probe to the peer's shard, and the answer back to this one.
     address: Option<Partition>,
@@ -118,11 +117,6 @@ impl Health {
     pub fn is_late(&self, node: NodeId) -> bool {
         let due_us = |wait: Wait| wait.since_us + PROBE_US + NEAR_US + 2 * self.round_trip_us(node);
         self.wait(node).is_some_and(|wait| wait.is_unresponsive || self.now_us >= due_us(wait))
-    }
-
-    /// Returns the time of the peer's last message of any kind, or 0 if it has sent none.
-    pub fn heard_us(&self, node: NodeId) -> u64 {
-        self.peers.get(&node).map_or(0, |peer| peer.heard_us)
     }
 
     /// Returns the time of the peer's last answer, or 0 if it has sent none.
@@ -270,7 +264,6 @@ impl Health {
     /// Records a sign of life. The peer may still receive nothing, so this only brings its next probe forward.
     pub fn heard(&mut self, node: NodeId, now_us: u64) {
         let peer = self.peers.entry(node).or_default();
-        peer.heard_us = now_us;
         if let Some(wait) = peer.wait.as_mut().filter(|wait| wait.is_unresponsive) {
             let earliest_us = wait.probed_us.map_or(0, |at_us| at_us + PROBE_US).max(now_us);
             wait.next_probe_us = wait.next_probe_us.min(earliest_us);

@@ -97,7 +97,7 @@ fn is_plain(Outgoing { traffic, message, .. }: &Outgoing) -> bool {
         Message::Level(message) => match &message.body {
             LevelBody::Serial(body) => body.is_forward(),
             LevelBody::ForwardReply { response, .. } => !lists_fsync(response),
-            LevelBody::Forward { .. } | LevelBody::DecidedRead(_) | LevelBody::RecentReply(_) => true,
+            LevelBody::Forward { .. } | LevelBody::DecidedRead(_) | LevelBody::ReleasedReply(_) => true,
             LevelBody::KeysInUse(_) | LevelBody::Feed { .. } => true,
             LevelBody::Forwarding(passed) => !passed.response().is_some_and(lists_fsync),
             LevelBody::Probe(_) | LevelBody::ProbeReply(_) => true,

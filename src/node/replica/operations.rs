@@ -1,8 +1,8 @@
 //! Operation IDs: recording which dot an operation was applied as, so that its retries are recognized.
 //!
 //! Every ID goes into an in-memory cache (`recent_ops`). An ID whose request asked for it is also stored on disk, for
-//! the whole deduplication window. So is the ID of an increment that a peer may have repeated (`forwarded_tallies`).
-//! A reply that a delta carries is kept in the same place as its ID.
+//! the whole deduplication window. So is the ID of a forwarded increment, whose second attempt may stay a hint for long.
+//! The record of an ID also holds the reply that its delta has carried, in either place.
 
 use super::cache::recent_ops::Known;
 use super::keys::{log_key, op_key};
@@ -236,7 +236,8 @@ impl Replica {
         op_id: OpId,
         known: Known,
     ) -> Result<(), StoreError> {
-        self.store_record(overlay, partition, op_id, known, None)
+        let reply = Self::recorded_reply(overlay, partition, op_id)?;
+        self.put_record(overlay, partition, op_id, known, reply.as_ref())
     }
 
     /// Keeps the reply that `delta` carries, if it has one. The caller has applied a delta whose ID goes to disk.
@@ -254,9 +255,24 @@ impl Replica {
         if !delta.remember {
             self.recent.replies.insert(op_id, copy, now.mono_us);
         } else if self.state(overlay, partition)?.seen.contains(last.dot) {
-            self.store_record(overlay, partition, op_id, Known { dot: last.dot, tally: false }, Some(&copy))?;
+            self.store_reply(
+                overlay,
+                partition,
+                (op_id, Known { dot: last.dot, tally: last.adds_to_a_tally() }),
+                copy,
+            )?;
         }
         Ok(())
+    }
+
+    /// Returns the reply in the record of an operation ID, whether that is in memory or on disk.
+    pub(crate) fn kept_reply(
+        &self,
+        overlay: &Overlay,
+        partition: Partition,
+        op_id: OpId,
+    ) -> Result<Option<ReplyCopy>, StoreError> {
+        Ok(Self::recorded_reply(overlay, partition, op_id)?.max(self.recent.replies.get(op_id)))
     }
 
     /// Returns the reply that is stored with an operation ID.
@@ -268,17 +284,17 @@ impl Replica {
         overlay.get(Space::Meta, &op_key(partition, op_id))?.map_or(Ok(None), |bytes| Ok(decode_record(&bytes)?.1))
     }
 
-    /// Writes the record of an operation ID, with the later of `reply` and the stored one.
-    pub(super) fn store_record(
+    /// Adds a reply to the stored record of an operation ID, unless that has a later one. `known` serves if there is no record.
+    pub(super) fn store_reply(
         &mut self,
         overlay: &mut Overlay,
         partition: Partition,
-        op_id: OpId,
-        known: Known,
-        reply: Option<&ReplyCopy>,
+        (op_id, known): (OpId, Known),
+        reply: ReplyCopy,
     ) -> Result<(), StoreError> {
-        let stored = Self::recorded_reply(overlay, partition, op_id)?;
-        self.put_record(overlay, partition, op_id, known, stored.as_ref().max(reply))
+        let stored = overlay.get(Space::Meta, &op_key(partition, op_id))?;
+        let (known, stored) = stored.map_or(Ok((known, None)), |bytes| decode_record(&bytes))?;
+        self.put_record(overlay, partition, op_id, known, stored.max(Some(reply)).as_ref())
     }
 
     fn put_record(

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use super::cache::forwarded_tallies::UNSTORED_MS;
 use super::cache::object_cache::Objects;
 use super::cache::recent_ops::Known;
 use super::cache::type_filter::TypeFilter;
@@ -18,6 +17,8 @@ use crate::wire::increments::TalliedIncrement;
 
 /// Loading a partition reads at least this many of each incarnation's newest log entries.
 const RECENT_ENTRIES_MIN: u64 = 64;
+/// A node that stops may not have sent the increments of this many milliseconds before its last write.
+const UNSHARED_MS: u64 = 6_000;
 
 /// The in-memory replication state of one partition.
 #[derive(Clone, Debug)]
@@ -163,7 +164,7 @@ impl Replica {
         }
         let skipped = if part == LogPart::Recent { old_entries(overlay, partition, &state)? } else { Vec::new() };
         let (mut failure, mut bytes, mut increments) = (None, 0, Vec::new());
-        let is_latest = |made: Hlc, newest: Hlc| made.wall_ms() + UNSTORED_MS >= newest.wall_ms();
+        let is_latest = |made: Hlc, newest: Hlc| made.wall_ms() + UNSHARED_MS >= newest.wall_ms();
         let (recent, now_us) = (&mut self.recent, self.now_us);
         let mut replay = |key: &[u8], value: &[u8]| {
             match (parse_log_key(key), decode::<LogEntry>(value, "a log entry")) {
@@ -175,7 +176,7 @@ impl Replica {
                     if let Some(op_id) = entry.op_id {
                         recent.record(op_id, partition, Known { dot, tally: entry.tally }, now_us);
                         if entry.tally && is_latest(entry.made, state.newest) {
-                            increments.push((entry, (op_id, partition, dot)));
+                            increments.push((entry, (op_id, dot)));
                         }
                     }
                 }
@@ -191,11 +192,9 @@ impl Replica {
         }
         overlay.scan(Space::Log, &from, &to, &mut replay)?;
         increments.retain(|(entry, _)| is_latest(entry.made, state.newest));
-        let unstored = increments.iter().filter(|(entry, _)| !entry.remember);
-        self.recent.forwarded.recover(unstored.map(|(_, increment)| *increment));
         // The last increments are the likeliest not to have been sent.
         increments.sort_by_key(|(entry, _)| std::cmp::Reverse(entry.made));
-        for (LogEntry { key, mut paths, .. }, (op_id, _, dot)) in increments {
+        for (LogEntry { key, mut paths, .. }, (op_id, dot)) in increments {
             let Some(path) = paths.pop() else { continue };
             self.unshared.recover(partition, TalliedIncrement { op_id, dot, key, path });
         }

@@ -145,12 +145,16 @@ impl Shard {
                 let (mut dots, mut announced) = (Vec::new(), Vec::new());
                 for op_id in op_ids {
                     match self.replica.known_op(overlay, partition, op_id)?.filter(|known| known.tally) {
-                        Some(known) => dots.push((op_id, known.dot)),
+                        Some(known) => {
+                            // The peer suspects a second attempt, which may arrive after the ID has left the cache.
+                            if self.view.is_holder(partition, self.options.me) {
+                                self.replica.store_op_id(overlay, partition, op_id, known)?;
+                            }
+                            dots.push((op_id, known.dot));
+                        }
                         None => announced.extend(self.replica.announced(partition, op_id).map(|it| (op_id, it.dot))),
                     }
                 }
-                // The peer suspects a second attempt, which may arrive after the ID has left the cache.
-                self.replica.recent.forwarded.recover(dots.iter().map(|(op_id, dot)| (*op_id, partition, *dot)));
                 dots.extend(announced);
                 reply(out, from, partition, Body::Tallied { ticket, dots: Some(dots) });
             }
@@ -370,7 +374,7 @@ impl Shard {
         let owner = self.view.is_holder(partition, self.options.me);
         // A retry that reads its reply's string also gets the reply in the record of its ID.
         let (op_id, recorded) = match op_id.filter(|_| key.namespace == REPLIES) {
-            Some(op_id) => (None, Replica::recorded_reply(overlay, partition, op_id)?.map(ReplyRow::of_record)),
+            Some(op_id) => (None, self.replica.kept_reply(overlay, partition, op_id)?.map(ReplyRow::of_record)),
             None => (op_id, None),
         };
         let mut op_known = match op_id {
@@ -397,7 +401,12 @@ impl Shard {
                 }
             }
         } else {
-            Rows::Hinted { deltas: self.hints.of_key(overlay, partition, &key)? }
+            let deltas = self.hints.of_key(overlay, partition, &key)?;
+            match recorded.filter(|_| deltas.is_empty()) {
+                // A fallback node keeps the record after it has handed off the write.
+                Some(row) => Rows::Held { rows: vec![row], context: Default::default() },
+                None => Rows::Hinted { deltas },
+            }
         };
         // Log entries repeat the values in the rows. Those that do not fit beside them count as trimmed.
         if let Some(entries) = op_known.as_mut().filter(|_| owner)

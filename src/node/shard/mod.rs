@@ -392,10 +392,7 @@ impl Shard {
         let requests = self.scans.values().map(PendingScan::due_us).chain(self.coordinator.poll_timeout());
         let requests = requests.chain(self.feeds.values().map(|round| round.due_us));
         let requests = requests.chain(self.surveys.pending.values().map(|survey| survey.deadline_us));
-        let due_us = requests
-            .chain(self.replica.recent.forwarded.due_us())
-            .chain(self.expiries.due_us)
-            .fold(self.background.flushes.due_us, u64::min);
+        let due_us = requests.chain(self.expiries.due_us).fold(self.background.flushes.due_us, u64::min);
         let levels_due_us = self.serial.due_us().min(self.coordinator.freshness.due_us()).min(self.held.due_us());
         if self.fenced_out {
             u64::MAX

@@ -1,16 +1,19 @@
-//! The reply to a pop travels and ends with its operation ID.
+//! The reply to a write travels and ends with its operation ID.
 
-use super::{Cluster, Event, put};
+use super::cuts::increment;
+use super::{Cluster, put};
 use crate::data::consistency::Consistency;
 use crate::data::id::Partition;
 use crate::data::list::{End, ListOp};
 use crate::data::op::{Condition, DeadlineCondition, Op, Reply, Request, RequestError, SetExpiry};
 use crate::data::terms::Terms;
+use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::Replica;
+use crate::node::replies::StoredReply;
 use crate::ring::record::{LATEST_VERSION, OUTCOMES_VERSION};
 use crate::storage::Space;
-use crate::wire::levels::LevelBody;
+use crate::wire::levels::{LevelBody, ReleasedReply};
 
 /// Pushes an element of `size` bytes and pops it at the first owner. Returns the pop's retry and its reply.
 fn pop(cluster: &mut Cluster, size: usize) -> (Request, Reply) {
@@ -78,7 +81,7 @@ fn every_record_keeps_the_later_reply_of_a_pop_that_a_client_has_run_twice() {
 }
 
 #[test]
-fn every_owner_gets_a_small_reply_and_only_cluster_version_8_needs_a_message_for_it() {
+fn every_owner_gets_a_small_reply_and_only_cluster_version_8_needs_a_string_for_it() {
     for version in [OUTCOMES_VERSION, LATEST_VERSION] {
         for condition in [Condition::Present, Condition::Absent] {
             let mut cluster = Cluster::distant();
@@ -86,17 +89,13 @@ fn every_owner_gets_a_small_reply_and_only_cluster_version_8_needs_a_message_for
             cluster.run(0, "k", put("old"));
             let op = Op::Set { value: "new".into(), expiry: SetExpiry::Never, condition, old: false };
             let request = Request { fresh: false, ..cluster.request("k", op, Consistency::default()) };
-            let (op_id, mut has_message) = (request.op_id.unwrap(), false);
+            let op_id = request.op_id.unwrap();
             cluster.submit(0, request, Terms::default());
-            for _ in 0..50 {
-                cluster.tick(10);
-                has_message |= cluster.queue.values().any(|(_, event)| {
-                    matches!(event, Some(Event::Peer(it)) if matches!(it.message.level(), Some(LevelBody::RecentReply(_))))
-                });
-            }
-            assert_eq!(has_message, version == OUTCOMES_VERSION);
+            (0..50).for_each(|_| cluster.tick(10));
             for node in 0..3 {
-                assert!(cluster.with_replica(node, |replica, _| replica.recent.replies.get(op_id).is_some()));
+                let has_string = cluster.rows(node) > cluster.key_rows(node);
+                let has_record = cluster.with_replica(node, |replica, _| replica.recent.replies.get(op_id).is_some());
+                assert_eq!((has_string, has_record), (version == OUTCOMES_VERSION, version == LATEST_VERSION));
             }
         }
     }
@@ -125,6 +124,70 @@ fn a_log_page_carries_the_reply() {
         cluster.wait(5);
         assert_eq!(cluster.stored(2, Space::Meta, b'o').0, 1);
         assert_eq!(has_reply(&mut cluster, 2, &retry), planted == InjectedBug::None);
+    }
+}
+
+#[test]
+fn a_log_page_carries_a_reply_that_is_only_in_memory() {
+    let mut cluster = Cluster::distant();
+    cluster.isolate(Some(2));
+    let first = Request {
+        fresh: false,
+        ..cluster.request("k", Op::SetAdd { members: vec!["a".into()] }, Consistency::default())
+    };
+    cluster.call(0, first.clone(), Terms::default()).0.result.unwrap();
+    cluster.isolate(Some(1));
+    cluster.wait(5);
+    cluster.isolate(Some(0));
+    cluster.cut.extend([(1, 2), (2, 1)]);
+    let retry = Request { consistency: Consistency::ONE, ..first };
+    let response = cluster.call(2, retry, Terms::default()).0;
+    assert_eq!((response.result, response.receipt.duplicate), (Ok(Reply::Integer(1)), true));
+}
+
+#[test]
+fn only_a_forwarded_increment_has_its_id_and_reply_in_a_record_on_disk() {
+    for (node, records) in [(0, 0), (1, 1), (3, 1)] {
+        let mut cluster = Cluster::of(&["z"; 4], 1);
+        cluster.run(node, "set", Op::SetAdd { members: vec!["a".into()] });
+        let request = cluster.request("k", increment(), Consistency::default());
+        assert_eq!(cluster.call(node, request.clone(), Terms::default()).0.result, Ok(Reply::Integer(1)));
+        cluster.wait(90);
+        for owner in 0..3 {
+            assert_eq!(cluster.stored(owner, Space::Meta, b'o').0, records);
+            assert_eq!(has_reply(&mut cluster, owner, &request), records == 1);
+            let known = cluster.with_replica(owner, |replica, overlay| {
+                replica.known_op(overlay, Partition(0), request.op_id.unwrap()).unwrap()
+            });
+            assert!(known.is_none_or(|known| known.tally), "the reply has replaced the record of the tally");
+        }
+        (0..1_000).for_each(|_| cluster.tick(1_000));
+        assert_eq!(cluster.stored(1, Space::Meta, b'o').0, 0);
+    }
+}
+
+#[test]
+fn a_node_of_an_older_release_gets_a_reply_from_any_place() {
+    let add = Op::SetAdd { members: vec!["a".into()] };
+    for (version, op) in [(OUTCOMES_VERSION, add.clone()), (LATEST_VERSION, add), (LATEST_VERSION, increment())] {
+        let mut cluster = Cluster::of(&["z"; 4], 1);
+        cluster.set_version(version);
+        let request = cluster.request("k", op, Consistency::default());
+        let ask = LevelBody::ReleasedReply(ReleasedReply::Ask { ticket: 7, op_id: request.op_id.unwrap() });
+        cluster.call(3, request, Terms::default()).0.result.unwrap();
+        cluster.wait(1);
+        let mut out = Effects::default();
+        out.send_level(cluster.nodes[1].0, Partition(0), ask);
+        cluster.holds =
+            |envelope| matches!(envelope.message.level(), Some(LevelBody::ReleasedReply(ReleasedReply::Found { .. })));
+        out.sends.drain(..).for_each(|outgoing| cluster.send(2, outgoing));
+        cluster.tick(10);
+        let Some(LevelBody::ReleasedReply(ReleasedReply::Found { ticket: 7, copy: Some((_, value)) })) =
+            cluster.in_flight[0].message.level()
+        else {
+            panic!("no reply at version {version}")
+        };
+        assert_eq!(StoredReply::decode(value, None).unwrap().result, Ok(Reply::Integer(1)));
     }
 }
 

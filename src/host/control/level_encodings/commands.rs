@@ -25,7 +25,7 @@ use crate::node::replies::StoredReply;
 use crate::wire::carriers::op::quick_length;
 use crate::wire::carriers::stretch::{Change, Outline, Stretch};
 use crate::wire::codec;
-use crate::wire::levels::{Bounds, LevelBody, LevelMessage, Probe, ProbeReply, RecentReply};
+use crate::wire::levels::{Bounds, LevelBody, LevelMessage, Probe, ProbeReply, ReleasedReply};
 use crate::wire::message::{Body, Collection};
 use crate::wire::peer_frame::PeerFrame;
 use crate::wire::proxy::{Delegation, ProxyMessage, ScriptCall, ScriptMessage, ScriptOutcome};
@@ -250,11 +250,11 @@ fn the_messages_of_version_8_keep_their_encodings() {
     let (op_id, copy) =
         (OpId::new(12, [13; 10]), (Stamp { hlc: Hlc(14), incarnation: Incarnation(15) }, Bytes::from("r")));
     let replies = [
-        RecentReply::Keep { op_id, copy: copy.clone() },
-        RecentReply::Ask { ticket: 7, op_id },
-        RecentReply::Found { ticket: 7, copy: Some(copy) },
+        ReleasedReply::Keep { op_id, copy: copy.clone() },
+        ReleasedReply::Ask { ticket: 7, op_id },
+        ReleasedReply::Found { ticket: 7, copy: Some(copy) },
     ];
-    pin(&mut actual, "level", replies.map(LevelBody::RecentReply).into());
+    pin(&mut actual, "level", replies.map(LevelBody::ReleasedReply).into());
     let messages = vec![LevelMessage { partition: Partition(3), body: LevelBody::Serial(SerialBody::Ping) }.into()];
     pin(&mut actual, "frame", vec![PeerFrame::TracedLevels { epoch: 2, messages, traced: Vec::new() }]);
     let asked = LevelBody::AskContext { ticket: 7, key: Key::new("k"), op_id: None };

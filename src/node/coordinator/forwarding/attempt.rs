@@ -473,7 +473,7 @@ impl Forwarder {
         if running.lock_id().is_some() && !running.needs.is_read() {
             return self.forward_on(cx, running, true);
         }
-        self.note_unanswered(cx, &mut running, owner);
+        running.note_unanswered(owner);
         self.forward_again(cx, running)
     }
 }

@@ -6,7 +6,6 @@
 //! | `send` | sender | forwards a request, takes the reply, and tries the next node after a refusal |
 //! | `units` | sender | keeps a transaction or script at the node that has its lock |
 //! | `expiry` | sender | limits an attempt below cluster version 9, which has no leases |
-//! | `unanswered_increments` | sender | makes an owner keep the ID of an increment whose reply was lost |
 //! | `attempt` | sender | sends a request, renews its lease, and decides when to leave the owner |
 //! | `clocks` | sender | reads the peers' clocks, on which it states the leases |
 //! | `reach` | sender | looks for a relay to a silent first owner, and decides on the takeover |
@@ -29,7 +28,6 @@ mod reach;
 pub(super) mod route;
 mod send;
 pub(super) mod succession;
-pub(super) mod unanswered_increments;
 mod units;
 
 use std::collections::BTreeMap;
@@ -54,7 +52,6 @@ pub(crate) struct Forwarder {
     clocks: clocks::PeerClocks,
     contacts: reach::Contacts,
     successions: succession::Successions,
-    unanswered: unanswered_increments::UnansweredIncrements,
     /// The time of each owner's latest reply to a unit. Other messages do not show that the owner receives any.
     unit_replied_us: BTreeMap<NodeId, u64>,
 }
@@ -115,7 +112,7 @@ impl Forwarder {
     /// Returns the time of the earliest timer.
     #[inline]
     pub(super) fn due_us(&self) -> Option<u64> {
-        self.unanswered.due_us().into_iter().chain(self.contacts.due_us()).chain(self.successions.due_us()).min()
+        self.contacts.due_us().into_iter().chain(self.successions.due_us()).min()
     }
 
     /// Handles any message but a request, which `life` starts.

@@ -27,6 +27,19 @@ use crate::wire::forward::{Extra, Forward};
 use crate::wire::message::Ticket;
 use crate::wire::unit::{Action, LockId};
 
+impl InFlightRequest {
+    /// Records that `owner` may have run the request.
+    pub(super) fn note_unanswered(&mut self, owner: NodeId) {
+        // One owner's answer cannot settle two attempts.
+        self.inquiry.take_if(|it| self.unanswered_forward.is_some() && matches!(**it, Inquiry::Possible(_)));
+        (self.unanswered_forward, self.earlier) = (Some(owner), Earlier::Unanswered);
+        self.request.fresh = false;
+        if !self.needs.may_run_twice() {
+            self.forgo_lower_level();
+        }
+    }
+}
+
 impl Forwarder {
     /// Forwards a client's request for the first time. A bundle is thereby bound to that owner, or declined if the owner may have failed.
     pub(in crate::node::coordinator) fn forward_first(
@@ -74,23 +87,6 @@ impl Forwarder {
         Ok(Next::Wait(ticket, running))
     }
 
-    /// Records that `owner` may have run the request.
-    pub(in crate::node::coordinator) fn note_unanswered(
-        &mut self,
-        cx: &RequestContext,
-        running: &mut InFlightRequest,
-        owner: NodeId,
-    ) {
-        // One owner's answer cannot settle two attempts.
-        running.inquiry.take_if(|it| running.unanswered_forward.is_some() && matches!(**it, Inquiry::Possible(_)));
-        (running.unanswered_forward, running.earlier) = (Some(owner), Earlier::Unanswered);
-        running.request.fresh = false;
-        self.unanswered.record(owner, running, cx.now.mono_us);
-        if !running.needs.may_run_twice() {
-            running.forgo_lower_level();
-        }
-    }
-
     /// Continues a forwarded request after the owner did not reply (`silent` is true) or refused: tries the next owner,
     /// or coordinates the request on this node.
     pub(in crate::node::coordinator) fn forward_on(
@@ -107,7 +103,7 @@ impl Forwarder {
         }
         tried.insert(to);
         if silent {
-            self.note_unanswered(cx, &mut running, to);
+            running.note_unanswered(to);
         }
         running.request.fresh &= running.is_waited_for(cx);
         // The command of a transaction or script is sent once, and only to the node that granted its lock.
@@ -251,7 +247,8 @@ fn has_untried_node(cx: &RequestContext, running: &InFlightRequest) -> bool {
     cx.view.circle(running.partition).any(|node| node != *to && !tried.contains(node) && cx.view.is_up(node))
 }
 
-/// Returns true if a coordinator lacked acknowledgements, or what only other nodes know about an earlier attempt.
+/// Returns true if the request has failed because its coordinator could not reach enough nodes. Either too few have acknowledged
+/// the write, or those that know the result of its earlier attempt have not answered.
 fn is_for_lack_of_nodes(error: &RequestError, consistency: Consistency) -> bool {
     // Enough acknowledgements may have come from the wrong zones.
     let is_zonal = |level| matches!(level, Level::LocalQuorum | Level::EachQuorum);

@@ -21,7 +21,7 @@ use crate::node::coordinator::write::replicate::take_ack;
 use crate::storage::StoreError;
 use crate::wire::forward::{Extra, Forward};
 use crate::wire::forwarding::{Forwarding, ForwardingBody};
-use crate::wire::levels::{EarlyReply, LevelBody, ProbeReply, RecentReply};
+use crate::wire::levels::{EarlyReply, ProbeReply};
 use crate::wire::message::{Kept, Reading, Refusal, Ticket};
 
 type Handled = Result<(), StoreError>;
@@ -104,30 +104,6 @@ impl Lifecycle {
             }
             stage => Ok(running.wait_in(stage, ticket)),
         })
-    }
-
-    pub(crate) fn handle_recent_reply(
-        &mut self,
-        cx: &mut RequestContext,
-        from: NodeId,
-        partition: Partition,
-        message: RecentReply,
-    ) -> Handled {
-        match message {
-            RecentReply::Keep { op_id, copy } => cx.replica.recent.replies.insert(op_id, copy, cx.now.mono_us),
-            RecentReply::Ask { ticket, op_id } => {
-                let copy = cx.replica.recent.replies.get(op_id);
-                cx.out.send_level(from, partition, LevelBody::RecentReply(RecentReply::Found { ticket, copy }));
-            }
-            RecentReply::Found { ticket, copy } => self.resume(cx, ticket, |_, cx, running, stage| match stage {
-                Stage::Recalling(mut recall) => {
-                    recall.hear_recent(from, copy);
-                    continue_recall(cx, ticket, running, recall)
-                }
-                stage => Ok(running.wait_in(stage, ticket)),
-            })?,
-        }
-        Ok(())
     }
 
     /// Handles the reply to a forwarded request. It has a proof if the request has bounds, unless the owner is failing.

@@ -1,8 +1,8 @@
 //! The life of a request, from its admission to its reply.
 //!
-//! A part of the coordinator does one step for a request, and returns what happens [`Next`]. [`Lifecycle::run`] passes the request to
-//! the part for that step, until the request waits or has its reply. Only this folder moves a request from one part to
-//! another. Parts also share functions that have no state.
+//! Each step of a request belongs to one part of the coordinator, which does it and returns what happens [`Next`].
+//! [`Lifecycle::run`] then calls the part for that next step, until the request waits or has its reply. A part never passes a request
+//! to another part itself, although it may call that part's functions that have no state.
 //!
 //! | Request | Steps |
 //! |---|---|

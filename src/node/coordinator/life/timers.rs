@@ -8,7 +8,6 @@ use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::errors::{refused_among, timeout};
 use crate::node::coordinator::forwarding::client::releases_client;
 use crate::node::coordinator::forwarding::succession::REVOKED_AFTER_US;
-use crate::node::coordinator::forwarding::unanswered_increments::store_increment_ids;
 use crate::node::coordinator::lower_level::{lower_level_due_us, review_lower_level};
 use crate::node::coordinator::next::{Next, Step};
 use crate::node::coordinator::node_set::NodeMap;
@@ -53,8 +52,6 @@ impl Lifecycle {
             self.follow(cx, next)?;
         }
         self.report_to_successors(cx);
-        self.forwarder.ask_about_unanswered(cx);
-        store_increment_ids(cx)?;
         while let Some(next) = self.units.advance_due_lock(cx) {
             self.follow(cx, next?)?;
         }

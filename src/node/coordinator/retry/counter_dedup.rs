@@ -24,7 +24,7 @@ use crate::storage::StoreError;
 use crate::wire::message::{Body, Ticket};
 
 /// The maximum number of operation IDs that one read asks an owner about, to find retried increments that count twice.
-pub(in crate::node::coordinator) const OPERATIONS_MAX: usize = 4_096;
+const OPERATIONS_MAX: usize = 4_096;
 
 /// The state of a read that may count retried increments twice, while the owners are asked about them.
 pub(in crate::node::coordinator) struct CounterDedup {

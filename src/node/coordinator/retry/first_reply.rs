@@ -1,8 +1,8 @@
 //! Gives a retry the reply of the first attempt.
 //!
-//! A small reply (`node::replies`) travels inside the write's delta, unless it must be stored as an expiring string under a key of its
-//! own (`ReplyRow`). The coordinator sends any other
-//! reply just ahead of the write, and waits for no acknowledgement. A node that acknowledges the write thus normally has the reply too.
+//! A small reply travels inside the write's delta, into the record of its operation ID (`node::replies`). The coordinator stores any
+//! other reply as a string, sends that just ahead of the write, and waits for no acknowledgement. A node that acknowledges the write
+//! thus normally has the reply too.
 
 use std::sync::Arc;
 
@@ -12,39 +12,49 @@ use super::attempts::Earlier;
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::id::{Incarnation, NodeId, OpId, Partition};
 use crate::data::mutation::Delta;
-use crate::data::op::{Key, Reply, RequestError};
+use crate::data::op::{Key, Reply, Request, RequestError};
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::next::{Next, Step};
 use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::request::{Corrections, InFlightRequest, Payload, Stage};
 use crate::node::coordinator::store::store_locally;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::replica::Replica;
 use crate::node::replies::{NewestReply, ReplyRow, StoredReply, expiring_string, until_ms};
 use crate::node::shortcuts::Shortcut;
 use crate::node::types::needs::Handling;
 use crate::ring::capability::Capability;
+use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::carriers::first_reply::CARRIED_BYTES_MAX;
 use crate::wire::carriers::signal::Signal;
-use crate::wire::levels::{LevelBody, RecentReply};
 use crate::wire::message::{Body, Role, Rows, Scope, Ticket};
 
-/// The place in which the replicas keep the reply to a write.
+/// The form in which the replicas keep the reply to a write.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::node::coordinator) enum Keeping {
-    Row,
-    /// The row of a first attempt that preceded `upgrade finalize`. It is only read.
-    RowOfVersion7,
-    Memory,
+    /// The reply has a fingerprint of its write, because a client may use its ID again.
+    Checked,
+    /// The string of a first attempt that preceded `upgrade finalize`. It is only read.
+    OfVersion7,
+    /// A node has chosen the ID for this write alone.
+    Plain,
+}
+
+impl Keeping {
+    /// Returns the string that holds the reply if the record of its ID does not.
+    fn row(self, request: &Request, view: &View) -> Option<ReplyRow> {
+        match self {
+            Self::Checked => ReplyRow::of(request, None, view),
+            Self::OfVersion7 => ReplyRow::of_version_7(request),
+            Self::Plain => ReplyRow::key_of(request, view).map(|key| ReplyRow { key, fingerprint: None }),
+        }
+    }
 }
 
 /// A request's role for the first reply: it either stores that reply or looks it up.
 pub(in crate::node::coordinator) enum FirstReply {
     /// The request is the first attempt that took effect, and this delta stores its reply.
     Stored(Arc<Delta>),
-    /// The request is the first attempt that took effect, and this message carries its reply.
-    Recent(Box<RecentReply>),
     /// The request is a duplicate. It looks the reply up once it has replicated the first attempt's effect.
     Wanted(Box<Recall>),
     /// The request is a duplicate that has found the reply, and this delta stores it as a string.
@@ -78,12 +88,6 @@ pub(in crate::node::coordinator) struct Recall {
 }
 
 impl Recall {
-    /// Records the copy of the reply that the node `from` has in memory, if it has one.
-    pub fn hear_recent(&mut self, from: NodeId, copy: Option<(Stamp, Bytes)>) {
-        self.awaited.remove(from);
-        self.found.add(copy);
-    }
-
     /// Records the answer of the node `from` to a read of the reply's row. `rows` is `None` if the node has failed.
     pub fn hear(&mut self, from: NodeId, rows: Option<Rows>) {
         self.awaited.remove(from);
@@ -96,21 +100,21 @@ impl Recall {
 }
 
 impl InFlightRequest {
-    /// Returns where the reply to this write is kept, if it is. The leader of serial commands stores their replies itself.
+    /// Returns how the reply to this write is kept, if it is. The leader of serial commands stores their replies itself.
     #[inline]
     pub(in crate::node::coordinator) fn reply_keeping(&self, cx: &RequestContext) -> Option<Keeping> {
         let request = &self.request;
         let is_only_attempt = self.is_sole() && request.fresh;
         let (keeping, needed) = if self.has_one_possible_reply() {
             // Only a row shows that a client has used the ID before, for another write.
-            (request.remember && !request.fresh).then_some((Keeping::Row, Capability::ExactReplies))?
+            (request.remember && !request.fresh).then_some((Keeping::Checked, Capability::ExactReplies))?
         } else if request.remember
             || self.needs.handling == Handling::HandsOut && self.lock_id().is_none() && !is_only_attempt
         {
-            (Keeping::Row, Capability::StoredReplies)
+            (Keeping::Checked, Capability::StoredReplies)
         } else {
             // The node that drives a transaction may repeat one of its commands.
-            (!is_only_attempt || self.lock_id().is_some()).then_some((Keeping::Memory, Capability::ExactReplies))?
+            (!is_only_attempt || self.lock_id().is_some()).then_some((Keeping::Plain, Capability::ExactReplies))?
         };
         let is_kept = cx.view.has(needed)
             && !self.unit.is_sent_once
@@ -191,46 +195,37 @@ pub(in crate::node::coordinator) fn keep_first_reply(
         recall.recovered = (may_be_recovery && cx.view.has(Capability::PopRecovery)).then(|| payload.clone());
         // The duplicate may have found the first attempt only as a hint.
         if let Payload::Delta(hint) = payload
-            && hint.remember == (keeping == Keeping::Row)
+            && (hint.remember || keeping == Keeping::Plain)
         {
             recall.found.add(hint.carried_reply());
         }
         return Ok(());
     }
     let (view, options, now, request) = (cx.view, cx.options, cx.now, &running.request);
-    let Some(op_id) = request.op_id else { return Ok(()) };
     let owner = view.is_owner(running.partition, options.me);
-    let row = if keeping == Keeping::Memory { None } else { ReplyRow::of(request, None, view) };
+    let checked = if keeping == Keeping::Plain { None } else { keeping.row(request, view) };
     let reply = StoredReply { result: Ok(reply.clone()), unchanged: false, place: None };
-    let value = reply.encode_with(row.as_ref().and_then(|row| row.fingerprint), &running.popped, options);
-    let stamp = Stamp { hlc: Hlc(round.into()), incarnation: cx.replica.incarnation };
-    let has_record = owner && is_stored_pop && !may_be_recovery;
-    let may_be_rebuilt = matches!(payload, Payload::ExistingState(_));
-    if (row.is_none() || has_record && !may_be_rebuilt)
+    let value = reply.encode_with(checked.as_ref().and_then(|row| row.fingerprint), &running.popped, options);
+    // A fallback node may get a hint that is rebuilt from the rows and has no operation ID, but a pop's recovery must find the reply.
+    let is_recorded_pop = owner && is_stored_pop && !may_be_recovery && matches!(payload, Payload::Delta(_));
+    // The string of an earlier round would outrank the record.
+    if (keeping == Keeping::Plain && running.first_reply.is_none() || is_recorded_pop)
         && value.len() <= CARRIED_BYTES_MAX
         && view.has(Capability::CarriedReplies)
         && cx.replica.shortcuts.allows(Shortcut::CarriedReply)
         && let Some(delta) = delta_with_id(payload)
     {
-        let stamp = if has_record { Stamp { hlc: delta.made, ..stamp } } else { stamp };
-        // A fallback node gets a hint that is rebuilt from the rows and has no operation ID, so it needs the message.
-        running.first_reply = may_be_rebuilt
-            .then(|| FirstReply::Recent(Box::new(RecentReply::Keep { op_id, copy: (stamp, value.clone()) })));
-        delta.carry_reply((stamp, value));
+        let hlc = if is_recorded_pop { delta.made } else { Hlc(round.into()) };
+        running.first_reply = None;
+        delta.carry_reply((Stamp { hlc, incarnation: cx.replica.incarnation }, value));
         return cx.replica.keep_carried_reply(cx.overlay, now, running.partition, delta);
     }
-    if let Some(row) = row {
-        let delta = reply_delta(cx, running, &row.key, value)?;
-        if !store_locally(cx, running, &delta, owner)? {
-            return Ok(());
-        }
+    let Some(row) = checked.or_else(|| keeping.row(request, view)) else { return Ok(()) };
+    let delta = reply_delta(cx, running, &row.key, value)?;
+    if store_locally(cx, running, &delta, owner)? {
         running.first_reply = Some(FirstReply::Stored(Arc::new(delta)));
-    } else {
-        let copy = (stamp, value);
-        cx.replica.recent.replies.insert(op_id, copy.clone(), now.mono_us);
-        running.first_reply = Some(FirstReply::Recent(Box::new(RecentReply::Keep { op_id, copy })));
+        send_reply_to_holders(cx, running);
     }
-    send_reply_to_holders(cx, running);
     Ok(())
 }
 
@@ -241,22 +236,16 @@ fn send_reply_to_holders(cx: &mut RequestContext, running: &InFlightRequest) {
     }
 }
 
-/// Sends the request's reply to a node that gets the write, if the reply is kept.
+/// Sends the request's reply to a node that gets the write, if the reply is a string.
 pub(in crate::node::coordinator) fn send_first_reply(
     cx: &mut RequestContext,
     running: &InFlightRequest,
     to: NodeId,
     role: Role,
 ) {
-    match &running.first_reply {
-        Some(FirstReply::Stored(delta) | FirstReply::Restored(delta)) => {
-            let body = Body::Replicate { ticket: cx.ticket(), delta: delta.clone(), role, sync: false };
-            cx.send(to, running.partition, body);
-        }
-        Some(FirstReply::Recent(message)) => {
-            cx.out.send_level(to, running.partition, LevelBody::RecentReply((**message).clone()))
-        }
-        Some(FirstReply::Wanted(_)) | None => {}
+    if let Some(FirstReply::Stored(delta) | FirstReply::Restored(delta)) = &running.first_reply {
+        let body = Body::Replicate { ticket: cx.ticket(), delta: delta.clone(), role, sync: false };
+        cx.send(to, running.partition, body);
     }
 }
 
@@ -266,7 +255,7 @@ pub(in crate::node::coordinator) fn recall_reply(
     mut running: Box<InFlightRequest>,
     mut recall: Box<Recall>,
 ) -> Step {
-    let Some(op_id) = running.request.op_id else { return finish_recall(cx, running, *recall) };
+    let Some(row) = recall.keeping.row(&running.request, cx.view) else { return finish_recall(cx, running, *recall) };
     let (me, partition, ticket) = (cx.options.me, running.partition, cx.ticket());
     if recall.asked == Asked::OtherMembers {
         let others: Vec<NodeId> = other_members(cx, partition, &recall).collect();
@@ -278,9 +267,13 @@ pub(in crate::node::coordinator) fn recall_reply(
         let nodes = owners.chain(recall.witnesses.iter());
         recall.awaited.extend(nodes.filter(|node| *node != me && cx.view.is_up(*node)));
     }
-    match recall.keeping {
-        Keeping::Row | Keeping::RowOfVersion7 => ask_for_row(cx, ticket, &running, &mut recall)?,
-        Keeping::Memory => ask_memories(cx, ticket, partition, op_id, &mut recall),
+    // Cluster version 7 has no reply in a record.
+    let op_id = running.request.op_id.filter(|_| row.fingerprint.is_some() || recall.keeping == Keeping::Plain);
+    recall.fingerprint = row.fingerprint;
+    add_local_copies(cx, partition, &row.key, op_id, &mut recall.found)?;
+    for node in recall.awaited.iter() {
+        let body = Body::Read { ticket, key: row.key.clone(), scope: Scope::Text, digest: None, op_id };
+        cx.send(node, partition, body);
     }
     running.asked_us = cx.now.mono_us;
     running.wake_us = cx.now.mono_us + running.remaining_us(cx) / 2;
@@ -302,38 +295,29 @@ fn next_round(cx: &RequestContext, running: &InFlightRequest, recall: &Recall) -
     };
     match (recall.keeping, recall.asked) {
         _ if running.has_one_possible_reply() => None,
-        (Keeping::Row | Keeping::Memory, Asked::Owners) if may_ask_others() => {
+        (Keeping::Checked | Keeping::Plain, Asked::Owners) if may_ask_others() => {
             Some((recall.keeping, Asked::OtherMembers))
         }
-        (Keeping::Row, Asked::OtherMembers) => Some((Keeping::Row, Asked::OwnersAgain)),
-        (Keeping::Row, _) if recall.fingerprint.is_some() => Some((Keeping::RowOfVersion7, Asked::Owners)),
+        (Keeping::Checked, Asked::OtherMembers) => Some((Keeping::Checked, Asked::OwnersAgain)),
+        (Keeping::Checked, _) if recall.fingerprint.is_some() => Some((Keeping::OfVersion7, Asked::Owners)),
         _ => None,
     }
 }
 
-fn ask_for_row(
+/// Adds the copies of a reply that this node has in the string `key`, and in the record of `op_id`.
+pub(in crate::node::coordinator) fn add_local_copies(
     cx: &mut RequestContext,
-    ticket: Ticket,
-    running: &InFlightRequest,
-    recall: &mut Recall,
+    partition: Partition,
+    key: &Key,
+    op_id: Option<OpId>,
+    found: &mut NewestReply,
 ) -> Result<(), StoreError> {
-    let row = match recall.keeping {
-        Keeping::RowOfVersion7 => ReplyRow::of_version_7(&running.request),
-        _ => ReplyRow::of(&running.request, None, cx.view),
-    };
-    let Some(ReplyRow { key, fingerprint }) = row else { return Ok(()) };
-    recall.fingerprint = fingerprint;
-    let op_id = running.request.op_id.filter(|_| fingerprint.is_some());
     if let Some(op_id) = op_id {
-        recall.found.add(Replica::recorded_reply(cx.overlay, running.partition, op_id)?);
+        found.add(cx.replica.kept_reply(cx.overlay, partition, op_id)?);
     }
-    recall.found.add_hints(&cx.hints.of_key(cx.overlay, running.partition, &key)?);
-    if cx.view.is_owner(running.partition, cx.options.me) {
-        recall.found.add_rows(&cx.replica.read(cx.overlay, &key, &Scope::Text)?);
-    }
-    for node in recall.awaited.iter() {
-        let body = Body::Read { ticket, key: key.clone(), scope: Scope::Text, digest: None, op_id };
-        cx.send(node, running.partition, body);
+    found.add_hints(&cx.hints.of_key(cx.overlay, partition, key)?);
+    if cx.view.is_owner(partition, cx.options.me) {
+        found.add_rows(&cx.replica.read(cx.overlay, key, &Scope::Text)?);
     }
     Ok(())
 }
@@ -348,27 +332,15 @@ pub(super) fn unexpected_reply(
     if cx.view.has(Capability::ExactReplies) || cx.replica.incarnation == Incarnation::SERIAL {
         return Ok(None);
     }
-    let mut found = NewestReply::default();
-    found.add(request.op_id.and_then(|op_id| cx.replica.recent.replies.get(op_id)));
-    let mut first = found.decode(None);
-    let rows = [ReplyRow::of_version_8(request, None, cx.view), ReplyRow::of_version_7(request)];
-    let is_owner = cx.view.is_owner(running.partition, cx.options.me);
-    for ReplyRow { key, fingerprint } in rows.into_iter().flatten().filter(|_| is_owner) {
-        let mut found = NewestReply::default();
-        found.add_rows(&cx.replica.read(cx.overlay, &key, &Scope::Text)?);
-        if let Some(op_id) = request.op_id.filter(|_| fingerprint.is_some()) {
-            found.add(Replica::recorded_reply(cx.overlay, running.partition, op_id)?);
-        }
+    let mut first = None;
+    let rows = [Keeping::Plain.row(request, cx.view), ReplyRow::of_version_8(request, None, cx.view)];
+    let rows = rows.map(|row| (row, request.op_id)).into_iter().chain([(ReplyRow::of_version_7(request), None)]);
+    for (row, op_id) in rows {
+        let (Some(ReplyRow { key, fingerprint }), mut found) = (row, NewestReply::default()) else { continue };
+        add_local_copies(cx, running.partition, &key, op_id, &mut found)?;
         first = first.or(found.decode(fingerprint));
     }
     Ok(first.and_then(|first| first.result.ok()))
-}
-
-fn ask_memories(cx: &mut RequestContext, ticket: Ticket, partition: Partition, op_id: OpId, recall: &mut Recall) {
-    recall.found.add(cx.replica.recent.replies.get(op_id));
-    for node in recall.awaited.iter() {
-        cx.out.send_level(node, partition, LevelBody::RecentReply(RecentReply::Ask { ticket, op_id }));
-    }
 }
 
 /// Ends the search, unless a node whose answer matters has yet to give it.

@@ -53,13 +53,6 @@ pub(in crate::node::coordinator) fn replicate(
 ) -> Step {
     let me = cx.options.me;
     let partition = running.partition;
-    if let (Origin::Peer { node, .. }, Payload::Delta(delta)) = (&running.origin, &payload)
-        && let Some(op_id) = delta.op_id.filter(|_| !delta.remember)
-        && let Some(increment) = delta.mutations.iter().find(|mutation| mutation.adds_to_a_tally())
-    {
-        let awaited_us = running.remaining_us(cx);
-        cx.replica.recent.forwarded.record(*node, (op_id, partition, increment.dot), cx.now.mono_us, awaited_us);
-    }
     let consistency = running.request.consistency;
     let sync = consistency.durable.is_some();
     cx.out.sync_if(sync);
@@ -502,7 +495,7 @@ fn relocate_write(
     };
     let stamps = object.rows.values().filter_map(Row::stamp).map(|stamp| stamp.hlc);
     let above = stamps.fold(above, Hlc::max);
-    let (op_id, remember) = (request.op_id, request.remember);
+    let (op_id, remember) = (request.op_id, delta.remember);
     let (mut whole, mut reply) = (Delta::clone(delta), None);
     let added = cx.provisional.stray(running.partition, delta);
     let previous = cx.provisional.provenance_of(running.partition, delta, running.provisional.tally_before, added);

@@ -4,13 +4,11 @@
 //! on `kind_index`, which knows the kinds of the other keys, and on the `object_cache`. That cache holds a `small_object`
 //! whole, in the `packed` encoding.
 //!
-//! `counts` keeps the sizes of large collections, and `recent_ops` the latest operation IDs. `forwarded_tallies` chooses
-//! those that must outlast an outage. `unshared_increments` sends IDs along with a counter's total, and `announced_increments`
-//! keeps them at the recipient.
+//! `counts` keeps the sizes of large collections, and `recent_ops` the latest operation IDs. `unshared_increments` sends IDs
+//! along with a counter's total, and `announced_increments` keeps them at the recipient.
 
 pub(super) mod announced_increments;
 pub(crate) mod counts;
-pub(crate) mod forwarded_tallies;
 pub(super) mod kind_index;
 pub(super) mod lookup;
 pub mod object_cache;

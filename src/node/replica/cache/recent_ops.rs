@@ -7,7 +7,6 @@ use std::collections::{HashMap, VecDeque}; // lookup only
 
 use serde::{Deserialize, Serialize};
 
-use super::forwarded_tallies::ForwardedTallies;
 use super::object_cache::Seeded;
 use crate::data::id::{Dot, OpId, Partition};
 use crate::node::replica::RECENT_US;
@@ -71,7 +70,6 @@ pub struct RecentOps {
     /// The cache still has every ID that was inserted at or after this monotonic time.
     pub(crate) complete_from_us: u64,
     hasher: Seeded,
-    pub(crate) forwarded: ForwardedTallies,
     pub(crate) replies: RecentReplies,
 }
 
@@ -85,7 +83,6 @@ impl RecentOps {
             older_ms: 0,
             complete_from_us: 0,
             hasher,
-            forwarded: Default::default(),
             replies: Default::default(),
         }
     }

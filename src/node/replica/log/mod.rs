@@ -27,6 +27,7 @@ use crate::data::op::Key;
 use crate::data::path::{Component, Path, key_prefix, row_key};
 use crate::data::row::Row;
 use crate::node::injected_bugs::InjectedBug;
+use crate::ring::capability::Capability;
 use crate::storage::{Space, StoreError};
 use crate::wire::message::LogRow;
 
@@ -242,8 +243,9 @@ impl Replica {
                     }
                     let reply = match one.op_id.filter(|_| self.planted != InjectedBug::RepliesLeftBehind) {
                         Some(op_id) if one.remember => Self::recorded_reply(overlay, partition, op_id)?,
-                        // The receiver may be a new leader, to which the write is about to be resent.
-                        Some(op_id) if one.dot.incarnation == Incarnation::SERIAL => self.recent.replies.get(op_id),
+                        Some(op_id) if Capability::CarriedReplies.is_in(self.cluster_version) => {
+                            self.recent.replies.get(op_id)
+                        }
                         _ => None,
                     };
                     if let Some(copy) = reply {

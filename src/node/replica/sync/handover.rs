@@ -159,9 +159,14 @@ impl Replica {
     ) -> Result<(), StoreError> {
         for ((op_id, dot, tally), reply) in unpack_operations(operations) {
             let stored = overlay.get(Space::Meta, &op_key(partition, op_id))?.map(|bytes| decode_record(&bytes));
+            let (stored, theirs) = (stored.transpose()?, Known { dot, tally });
+            let reply = reply.filter(|reply| stored.as_ref().is_none_or(|(_, kept)| Some(reply) > kept.as_ref()));
             // The record that a running total contains the operation prevents a retry from counting again.
-            if stored.transpose()?.is_none_or(|(known, kept)| !known.tally && (tally || reply > kept)) {
-                self.store_record(overlay, partition, op_id, Known { dot, tally }, reply.as_ref())?;
+            if stored.is_none_or(|(known, _)| !known.tally && (tally || reply.is_some())) {
+                self.store_op_id(overlay, partition, op_id, theirs)?;
+            }
+            if let Some(reply) = reply {
+                self.store_reply(overlay, partition, (op_id, theirs), reply)?;
             }
         }
         Ok(())

@@ -121,7 +121,7 @@ impl Replica {
             if let Some((op_id, copy)) = noted.op_id.zip(reply) {
                 if noted.remember {
                     let known = Known { dot: entry.dot, tally: noted.tally };
-                    self.store_record(overlay, partition, op_id, known, Some(&copy))?;
+                    self.store_reply(overlay, partition, (op_id, known), copy)?;
                 } else {
                     self.recent.replies.insert(op_id, copy, now.mono_us);
                 }
