@@ -5,7 +5,6 @@
 //!
 //! `key_lock` keeps the writes to one key in sequence, and `serial_decision` holds a request until a serial write is decided.
 
-mod ack_queue;
 pub(super) mod key_lock;
 pub(super) mod serial_decision;
 
@@ -68,7 +67,6 @@ pub(super) trait Waiting {
 pub(crate) struct Requests {
     parked: BTreeMap<Ticket, Box<InFlightRequest>>,
     wakes: BTreeSet<(u64, Ticket)>,
-    ack_queue: ack_queue::AckQueue,
     next: Ticket,
     /// The monotonic time at which the current batch began.
     batch_us: u64,
@@ -108,22 +106,20 @@ impl Requests {
         running.wake_us = running.wake_us.min(lower_level_due_us(peers, &running, &running.stage).unwrap_or(u64::MAX));
         // The next batch would take a timer in the past for a stall of this node.
         running.wake_us = running.wake_us.max(self.batch_us);
-        let Some(running) = self.ack_queue.offer(ticket, running) else { return };
         self.note_holder(ticket, &running);
         self.wakes.insert((running.wake_us, ticket));
         self.parked.insert(ticket, running);
     }
 
     pub(super) fn unpark(&mut self, ticket: Ticket) -> Option<Box<InFlightRequest>> {
-        let own = self.parked.remove(&ticket).inspect(|running| _ = self.wakes.remove(&(running.wake_us, ticket)));
-        let mut running = own.or_else(|| self.ack_queue.take(ticket))?;
+        let mut running = self.parked.remove(&ticket)?;
+        self.wakes.remove(&(running.wake_us, ticket));
         self.extensions.apply(&mut running);
         Some(running)
     }
 
     /// Removes the request whose timer is the earliest, if that timer is due.
     pub(super) fn unpark_due(&mut self, now_us: u64) -> Option<(Ticket, Box<InFlightRequest>)> {
-        self.park_queued_writes(now_us);
         loop {
             let (at_us, ticket) = self.wakes.first().copied().filter(|(at_us, _)| *at_us <= now_us)?;
             match self.unpark(ticket) {
@@ -143,12 +139,11 @@ impl Requests {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &InFlightRequest> {
-        self.parked.values().map(|running| &**running).chain(self.ack_queue.requests())
+        self.parked.values().map(|running| &**running)
     }
 
     /// Returns the tickets of the requests that `is_concerned` selects, in ascending order.
-    pub(super) fn select(&mut self, is_concerned: impl Fn(&InFlightRequest) -> bool) -> Vec<Ticket> {
-        self.park_queued_writes(u64::MAX);
+    pub(super) fn select(&self, is_concerned: impl Fn(&InFlightRequest) -> bool) -> Vec<Ticket> {
         self.parked.iter().filter(|(_, running)| is_concerned(running)).map(|(ticket, _)| *ticket).collect()
     }
 
@@ -184,7 +179,7 @@ impl Requests {
 
 impl Waiting for Requests {
     fn count(&self) -> usize {
-        self.parked.len() + self.ack_queue.count()
+        self.parked.len()
     }
 
     fn keys(&self) -> Vec<(Origin, &Key)> {
@@ -193,7 +188,7 @@ impl Waiting for Requests {
 
     #[inline]
     fn due_us(&self) -> Option<u64> {
-        self.wakes.first().map(|(at_us, _)| *at_us).into_iter().chain(self.ack_queue.due_us()).min()
+        self.wakes.first().map(|(at_us, _)| *at_us)
     }
 
     fn has_any_before(&self, epoch: u64) -> bool {
@@ -215,14 +210,12 @@ impl Waiting for Requests {
     }
 
     fn cancel(&mut self, tickets: &BTreeSet<RequestTicket>) {
-        self.park_queued_writes(u64::MAX);
         for running in self.parked.values_mut() {
             running.cancelled |= matches!(&running.origin, Origin::Door { ticket, .. } if tickets.contains(ticket));
         }
     }
 
     fn postpone(&mut self, Stall { now_us, lost_us, settle_us }: Stall, peers: &Health) {
-        self.park_queued_writes(u64::MAX);
         for (ticket, running) in &mut self.parked {
             if running.is_sole() {
                 let longest_us = running.request.timeout_us.saturating_add(lost_us).min(settle_us);
@@ -245,7 +238,6 @@ impl Waiting for Requests {
     }
 
     fn fail_all(&mut self, view: &View, out: &mut Effects, now: Now, error: &dyn Fn(bool) -> RequestError) {
-        self.park_queued_writes(u64::MAX);
         // A command of a bundle has no reply of its own.
         let all = std::mem::take(&mut self.parked).into_values().filter(|running| running.unit.part == Part::None);
         all.for_each(|running| running.abort(view, out, now, error));

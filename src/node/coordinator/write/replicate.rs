@@ -26,7 +26,7 @@ use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::retry::first_reply::FirstReply;
 use crate::node::coordinator::stand_ins::fallbacks_for_down_owners;
 use crate::node::coordinator::store::{encode_for_batch, is_syncing, send_to_owner, store_locally};
-use crate::node::coordinator::{Origin, ROUNDS_MAX, ack, write_quorum};
+use crate::node::coordinator::{ROUNDS_MAX, ack, write_quorum};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
 use crate::node::replica::misplaced::EntryHeld;
