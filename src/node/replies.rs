@@ -2,7 +2,7 @@
 //!
 //! A reply is kept in one of two places, and a retry reads both with one message.
 //!
-//! - The **record** of the operation ID holds a small reply, which travels wherever the ID does. The record is on disk if the ID is,
+//! - The **record** of the operation ID holds a small reply, which travels in the write's delta and in log pages. The record is on disk if the ID is,
 //!   and otherwise in memory ([`RecentReplies`]), because a node retries for its client only within the request's timeout.
 //! - Any other reply is an expiring **string** in a reserved namespace, in the partition of the written key ([`ReplyRow`]). It is
 //!   replicated, repaired, moved and collected like any other value.

@@ -127,8 +127,8 @@ pub(crate) struct EarlyReply {
     pub last: Dot,
 }
 
-/// A message with which a node of protocol 8 or 9 keeps or seeks the reply to a write. Newer nodes send only `Found`, in
-/// answer to `Ask`. Each copy of the encoded reply has the timestamp of the round that produced it.
+/// A message that keeps or seeks the reply to a write at cluster version 8 or 9. Each copy of the encoded reply has the timestamp of
+/// the round that produced it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum ReleasedReply {
     Keep { op_id: OpId, copy: (Stamp, Bytes) },

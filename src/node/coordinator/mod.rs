@@ -87,7 +87,6 @@ pub(crate) use context::{RequestContext, ShardState};
 pub(crate) use errors::{not_in_layout, rejected_elsewhere};
 pub(crate) use life::Lifecycle;
 pub(crate) use life::admit::{Attachment, check_op_id};
-pub(crate) use retry::released::serve_released_node;
 pub(crate) use unit::lock::{LOCK_TIMEOUT_US, waited_too_long};
 
 pub use super::released::CoordinatorContext;

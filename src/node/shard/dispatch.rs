@@ -360,8 +360,8 @@ impl Shard {
     }
 
     /// Answers a coordinator's read. An owner returns its rows, or `Rows::Same` if they match the coordinator's digest
-    /// `theirs`. A fallback node returns its hints for the key. If `op_id` is set, the reply also reports whether this
-    /// node already knows that operation.
+    /// `theirs`. A fallback node returns its hints for the key, or else the recorded reply that the key stands for. If `op_id` is set, the
+    /// reply also reports whether this node already knows that operation.
     fn serve_read(
         &mut self,
         partition: Partition,
@@ -403,7 +403,7 @@ impl Shard {
         } else {
             let deltas = self.hints.of_key(overlay, partition, &key)?;
             match recorded.filter(|_| deltas.is_empty()) {
-                // A fallback node keeps the record after it has handed off the write.
+                // A record in memory outlasts the handoff of its write.
                 Some(row) => Rows::Held { rows: vec![row], context: Default::default() },
                 None => Rows::Hinted { deltas },
             }

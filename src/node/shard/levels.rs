@@ -9,7 +9,7 @@ use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{Key, Request, Response};
 use crate::data::terms::{Proof, Terms, TermsError};
 use crate::node::coordinator::unit::bundle::Interpreter;
-use crate::node::coordinator::{Attachment, Origin, serve_released_node};
+use crate::node::coordinator::{Attachment, Origin};
 use crate::node::effects::Effects;
 use crate::node::event::ClientRequest;
 use crate::node::io::{RequestTicket, Traffic};
@@ -195,7 +195,8 @@ impl Shard {
                 return coordinator.take_forward_reply(&mut cx, from, ticket, *response, Some(proof));
             }
             LevelBody::ReleasedReply(message) => {
-                return serve_released_node(&mut self.split_coordinator(now, overlay, out).1, from, partition, message);
+                let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
+                return coordinator.take_released_reply(&mut cx, from, partition, message);
             }
             LevelBody::DecidedRead(body) => {
                 return self.handle_message(now, from, Box::new(PeerMessage { partition, body: *body }), overlay, out);

@@ -1,7 +1,7 @@
 //! The reply to a write travels and ends with its operation ID.
 
 use super::cuts::increment;
-use super::{Cluster, put};
+use super::{Cluster, Event, put};
 use crate::data::consistency::Consistency;
 use crate::data::id::Partition;
 use crate::data::list::{End, ListOp};
@@ -81,21 +81,37 @@ fn every_record_keeps_the_later_reply_of_a_pop_that_a_client_has_run_twice() {
 }
 
 #[test]
-fn every_owner_gets_a_small_reply_and_only_cluster_version_8_needs_a_string_for_it() {
-    for version in [OUTCOMES_VERSION, LATEST_VERSION] {
-        for condition in [Condition::Present, Condition::Absent] {
-            let mut cluster = Cluster::distant();
+fn every_owner_gets_a_small_reply_and_only_a_released_node_needs_a_message_for_it() {
+    let set = |condition| Op::Set { value: "2".into(), expiry: SetExpiry::Never, condition, old: false };
+    for version in OUTCOMES_VERSION..=LATEST_VERSION {
+        // At version 9, only the first of these writes can carry its reply.
+        for (index, op) in [set(Condition::Present), set(Condition::Absent), increment()].into_iter().enumerate() {
+            let mut cluster =
+                Cluster { delay_us: Cluster::distant().delay_us, ..Cluster::of(&["a", "b", "c", "d"], 1) };
             cluster.set_version(version);
-            cluster.run(0, "k", put("old"));
-            let op = Op::Set { value: "new".into(), expiry: SetExpiry::Never, condition, old: false };
-            let request = Request { fresh: false, ..cluster.request("k", op, Consistency::default()) };
-            let op_id = request.op_id.unwrap();
-            cluster.submit(0, request, Terms::default());
-            (0..50).for_each(|_| cluster.tick(10));
+            cluster.run(0, "k", put("1"));
+            let (is_forwarded, request) = (op == increment(), cluster.request("k", op, Consistency::default()));
+            let (op_id, mut has_message) = (request.op_id.unwrap(), false);
+            cluster.submit(
+                if is_forwarded { 3 } else { 0 },
+                Request { fresh: is_forwarded, ..request },
+                Terms::default(),
+            );
+            for _ in 0..50 {
+                cluster.tick(10);
+                has_message |= cluster.queue.values().any(|(_, event)| {
+                    matches!(event, Some(Event::Peer(it)) if matches!(it.message.level(), Some(LevelBody::ReleasedReply(_))))
+                });
+            }
+            assert_eq!(
+                has_message,
+                version == OUTCOMES_VERSION || version < LATEST_VERSION && index > 0,
+                "{version}, {index}"
+            );
             for node in 0..3 {
-                let has_string = cluster.rows(node) > cluster.key_rows(node);
-                let has_record = cluster.with_replica(node, |replica, _| replica.recent.replies.get(op_id).is_some());
-                assert_eq!((has_string, has_record), (version == OUTCOMES_VERSION, version == LATEST_VERSION));
+                let is_in_memory = cluster.with_replica(node, |replica, _| replica.recent.replies.get(op_id).is_some());
+                assert_eq!(is_in_memory, version < LATEST_VERSION || !is_forwarded, "{version}, {index}");
+                assert_eq!(cluster.rows(node), cluster.key_rows(node));
             }
         }
     }

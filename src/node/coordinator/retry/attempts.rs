@@ -99,6 +99,13 @@ impl InFlightRequest {
         self.provenance(cx).map(|it| if is_same_writer { it } else { Provenance::at(it.written_ms) })
     }
 
+    /// Makes the owners store the ID of a forwarded increment on disk. The sender may miss the reply and repeat the increment as a
+    /// hint, which can arrive after memory has dropped the ID.
+    pub(in crate::node::coordinator) fn secure_id(&self, delta: &mut Delta) {
+        delta.remember |=
+            self.is_forwarded() && delta.op_id.is_some() && delta.mutations.iter().any(Mutation::adds_to_a_tally);
+    }
+
     /// Returns the owners that have not answered the pre-read.
     pub(in crate::node::coordinator) fn unheard_owners(&self, cx: &RequestContext) -> Vec<NodeId> {
         cx.view.owners(self.partition).filter(|owner| self.receipt.acks.iter().all(|ack| ack.node != *owner)).collect()

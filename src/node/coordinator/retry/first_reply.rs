@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::attempts::Earlier;
+use super::released;
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::id::{Incarnation, NodeId, OpId, Partition};
 use crate::data::mutation::Delta;
@@ -27,6 +28,7 @@ use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::carriers::first_reply::CARRIED_BYTES_MAX;
 use crate::wire::carriers::signal::Signal;
+use crate::wire::levels::{LevelBody, ReleasedReply};
 use crate::wire::message::{Body, Role, Rows, Scope, Ticket};
 
 /// The form in which the replicas keep the reply to a write.
@@ -55,6 +57,8 @@ impl Keeping {
 pub(in crate::node::coordinator) enum FirstReply {
     /// The request is the first attempt that took effect, and this delta stores its reply.
     Stored(Arc<Delta>),
+    /// The request is the first attempt that took effect, and this message carries its reply below cluster version 10.
+    Sent(Box<ReleasedReply>),
     /// The request is a duplicate. It looks the reply up once it has replicated the first attempt's effect.
     Wanted(Box<Recall>),
     /// The request is a duplicate that has found the reply, and this delta stores it as a string.
@@ -88,6 +92,12 @@ pub(in crate::node::coordinator) struct Recall {
 }
 
 impl Recall {
+    /// Records the copy of the reply that the node `from` has sent, if it has one.
+    pub fn hear_copy(&mut self, from: NodeId, copy: Option<(Stamp, Bytes)>) {
+        self.awaited.remove(from);
+        self.found.add(copy);
+    }
+
     /// Records the answer of the node `from` to a read of the reply's row. `rows` is `None` if the node has failed.
     pub fn hear(&mut self, from: NodeId, rows: Option<Rows>) {
         self.awaited.remove(from);
@@ -206,26 +216,37 @@ pub(in crate::node::coordinator) fn keep_first_reply(
     let checked = if keeping == Keeping::Plain { None } else { keeping.row(request, view) };
     let reply = StoredReply { result: Ok(reply.clone()), unchanged: false, place: None };
     let value = reply.encode_with(checked.as_ref().and_then(|row| row.fingerprint), &running.popped, options);
-    // A fallback node may get a hint that is rebuilt from the rows and has no operation ID, but a pop's recovery must find the reply.
-    let is_recorded_pop = owner && is_stored_pop && !may_be_recovery && matches!(payload, Payload::Delta(_));
-    // The string of an earlier round would outrank the record.
-    if (keeping == Keeping::Plain && running.first_reply.is_none() || is_recorded_pop)
+    let stamp = Stamp { hlc: Hlc(round.into()), incarnation: cx.replica.incarnation };
+    // For a write without effect, a fallback node gets a hint that is rebuilt from the rows and has no operation ID.
+    let is_delta = matches!(payload, Payload::Delta(_));
+    let has_record = match keeping {
+        Keeping::Plain if released::needs_messages(view) => released::can_carry(payload),
+        // The string of an earlier round would outrank the record.
+        Keeping::Plain => running.first_reply.is_none() && (owner || is_delta),
+        _ => owner && is_delta && is_stored_pop && !may_be_recovery,
+    };
+    if has_record
         && value.len() <= CARRIED_BYTES_MAX
         && view.has(Capability::CarriedReplies)
         && cx.replica.shortcuts.allows(Shortcut::CarriedReply)
         && let Some(delta) = delta_with_id(payload)
     {
-        let hlc = if is_recorded_pop { delta.made } else { Hlc(round.into()) };
+        let stamp = if is_stored_pop { Stamp { hlc: delta.made, ..stamp } } else { stamp };
         running.first_reply = None;
-        delta.carry_reply((Stamp { hlc, incarnation: cx.replica.incarnation }, value));
+        delta.carry_reply((stamp, value));
         return cx.replica.keep_carried_reply(cx.overlay, now, running.partition, delta);
     }
-    let Some(row) = checked.or_else(|| keeping.row(request, view)) else { return Ok(()) };
-    let delta = reply_delta(cx, running, &row.key, value)?;
-    if store_locally(cx, running, &delta, owner)? {
-        running.first_reply = Some(FirstReply::Stored(Arc::new(delta)));
-        send_reply_to_holders(cx, running);
-    }
+    running.first_reply = if keeping == Keeping::Plain && released::needs_messages(view) {
+        request.op_id.map(|op_id| FirstReply::Sent(released::keep(cx, op_id, (stamp, value))))
+    } else {
+        let Some(row) = checked.or_else(|| keeping.row(request, view)) else { return Ok(()) };
+        let delta = reply_delta(cx, running, &row.key, value)?;
+        if !store_locally(cx, running, &delta, owner)? {
+            return Ok(());
+        }
+        Some(FirstReply::Stored(Arc::new(delta)))
+    };
+    send_reply_to_holders(cx, running);
     Ok(())
 }
 
@@ -236,16 +257,22 @@ fn send_reply_to_holders(cx: &mut RequestContext, running: &InFlightRequest) {
     }
 }
 
-/// Sends the request's reply to a node that gets the write, if the reply is a string.
+/// Sends the request's reply to a node that gets the write, unless the write carries it.
 pub(in crate::node::coordinator) fn send_first_reply(
     cx: &mut RequestContext,
     running: &InFlightRequest,
     to: NodeId,
     role: Role,
 ) {
-    if let Some(FirstReply::Stored(delta) | FirstReply::Restored(delta)) = &running.first_reply {
-        let body = Body::Replicate { ticket: cx.ticket(), delta: delta.clone(), role, sync: false };
-        cx.send(to, running.partition, body);
+    match &running.first_reply {
+        Some(FirstReply::Stored(delta) | FirstReply::Restored(delta)) => {
+            let body = Body::Replicate { ticket: cx.ticket(), delta: delta.clone(), role, sync: false };
+            cx.send(to, running.partition, body);
+        }
+        Some(FirstReply::Sent(message)) => {
+            cx.out.send_level(to, running.partition, LevelBody::ReleasedReply((**message).clone()))
+        }
+        Some(FirstReply::Wanted(_)) | None => {}
     }
 }
 
@@ -272,8 +299,16 @@ pub(in crate::node::coordinator) fn recall_reply(
     recall.fingerprint = row.fingerprint;
     add_local_copies(cx, partition, &row.key, op_id, &mut recall.found)?;
     for node in recall.awaited.iter() {
-        let body = Body::Read { ticket, key: row.key.clone(), scope: Scope::Text, digest: None, op_id };
-        cx.send(node, partition, body);
+        match op_id.filter(|_| recall.keeping == Keeping::Plain && released::needs_messages(cx.view)) {
+            Some(op_id) => {
+                cx.out.send_level(node, partition, LevelBody::ReleasedReply(ReleasedReply::Ask { ticket, op_id }))
+            }
+            None => cx.send(
+                node,
+                partition,
+                Body::Read { ticket, key: row.key.clone(), scope: Scope::Text, digest: None, op_id },
+            ),
+        }
     }
     running.asked_us = cx.now.mono_us;
     running.wake_us = cx.now.mono_us + running.remaining_us(cx) / 2;
@@ -298,7 +333,7 @@ fn next_round(cx: &RequestContext, running: &InFlightRequest, recall: &Recall) -
         (Keeping::Checked | Keeping::Plain, Asked::Owners) if may_ask_others() => {
             Some((recall.keeping, Asked::OtherMembers))
         }
-        (Keeping::Checked, Asked::OtherMembers) => Some((Keeping::Checked, Asked::OwnersAgain)),
+        (Keeping::Checked | Keeping::Plain, Asked::OtherMembers) => Some((recall.keeping, Asked::OwnersAgain)),
         (Keeping::Checked, _) if recall.fingerprint.is_some() => Some((Keeping::OfVersion7, Asked::Owners)),
         _ => None,
     }

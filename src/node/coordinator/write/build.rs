@@ -298,9 +298,7 @@ pub(in crate::node::coordinator) fn plan_write(
     // write must stay earlier than the client's next one.
     let (began, op_id, remember) = (running.timestamping.start.take(), request.op_id, request.remember);
     let mut delta = cx.replica.build_delta_at(cx.overlay, cx.now, began, &request.key, op_id, remember, above, make)?;
-    // The sender may miss the reply and repeat the increment as a hint, which can arrive after memory has dropped the ID.
-    delta.remember |=
-        running.is_forwarded() && op_id.is_some() && delta.mutations.iter().any(Mutation::adds_to_a_tally);
+    running.secure_id(&mut delta);
     if let Some(provenance) = running.provenance(cx) {
         provenance.record(&mut delta.mutations);
     }

@@ -514,6 +514,8 @@ fn relocate_write(
     if let Some(provenance) = running.provenance_again(cx, delta) {
         provenance.record(&mut again.mutations);
     }
+    running.secure_id(&mut again);
+    whole.remember = again.remember;
     cx.stats.add("moved_over_total", 1);
     running.receipt.stamped_again = true;
     cx.replica.apply_delta(cx.overlay, cx.now, &again, true)?;
