@@ -108,7 +108,7 @@ fn event(world: &World, chosen: &Chosen, number: usize) -> Result<Option<Event>,
     if positions.windows(2).any(|pair| pair[0].0 + 1 != pair[1].0 || pair[0].1.time_ms != pair[1].1.time_ms) {
         return fail("is chosen twice");
     }
-    let (writes, last) = (!positions.is_empty(), positions.last().map(|(position, held)| (*position, held.time_ms)));
+    let (writes, last) = (!positions.is_empty(), positions.last().map(|(position, held)| (*position, held.ran_ms)));
     if writes && call.end == End::NotApplied {
         return fail("was refused, but is chosen");
     }

@@ -33,6 +33,8 @@ pub(crate) struct Decided {
     /// The round that chose the position, and the time of its proposal.
     pub round: Option<Round>,
     pub time_ms: u64,
+    /// The time at which the command ran, which is that of its first proposal. A later round repeats its mutations at a later time.
+    pub ran_ms: u64,
     /// `None` if the only owner decided the position without a message.
     pub mutation: Option<Mutation>,
     at_us: u64,
@@ -252,17 +254,22 @@ impl Votes {
         }
         if entry.made == Hlc(0) && entry.paths.is_empty() && self.discarded.contains(&place) {
             let (LogEntry { key, op_id, .. }, at_us) = (entry, world.now_us);
-            let filled = Decided { key, op_id, round: None, time_ms: 0, mutation: None, at_us, alone_in: None };
+            let filled =
+                Decided { key, op_id, round: None, time_ms: 0, ran_ms: 0, mutation: None, at_us, alone_in: None };
             self.decided.insert(place, filled);
             return Ok(());
         }
         let (view, stored) = (world.view_of_shard(at, partition), self.stored.get(&(at, partition)).copied());
-        let chosen = self.polls.iter().rev().filter(|((of, _), _)| *of == partition).find_map(|(_, poll)| {
+        let proposed = self.polls.iter().rev().filter(|((of, _), _)| *of == partition).filter_map(|(_, poll)| {
             let proposal = poll.proposal.as_ref()?;
             let (delta, mutation) = mutations(proposal).find(|(_, mutation)| mutation.dot.counter == position)?;
-            let view = world.moves.as_ref().map_or(view, |moves| &moves.epochs[&poll.epoch].view);
             let is_same = (&delta.key, delta.op_id, delta.made) == (&entry.key, entry.op_id, entry.made);
-            (is_same && is_majority(view, partition, &poll.voters))
+            is_same.then_some((poll, proposal, mutation))
+        });
+        let first_ms = proposed.clone().map(|(_, proposal, _)| proposal.time_ms).min();
+        let chosen = proposed.into_iter().find_map(|(poll, proposal, mutation)| {
+            let view = world.moves.as_ref().map_or(view, |moves| &moves.epochs[&poll.epoch].view);
+            is_majority(view, partition, &poll.voters)
                 .then(|| (Some(proposal.round), proposal.time_ms, Some(mutation.clone())))
         });
         let alone = stored.filter(|_| is_majority(view, partition, &[world.nodes[at].id].into()));
@@ -283,7 +290,8 @@ impl Votes {
         }
         let LogEntry { key, op_id, .. } = entry;
         let alone_in = mutation.is_none().then(|| (at, world.nodes[at].disk.commits().0));
-        self.decided.insert(place, Decided { key, op_id, round, time_ms, mutation, at_us: world.now_us, alone_in });
+        let (ran_ms, at_us) = (first_ms.unwrap_or(time_ms), world.now_us);
+        self.decided.insert(place, Decided { key, op_id, round, time_ms, ran_ms, mutation, at_us, alone_in });
         Ok(())
     }
 
