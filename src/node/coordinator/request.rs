@@ -179,6 +179,8 @@ pub struct Provisional {
     pub await_all_owners: bool,
     /// For an increment, the provenance that its tally had before. A relocation restores it.
     pub tally_before: Option<Provenance>,
+    /// The dots that the write removes, although they were removed here before. A client's old context can name such siblings.
+    pub removed_before: Vec<Dot>,
 }
 
 impl InFlightRequest {

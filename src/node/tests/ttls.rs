@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::cuts::{Add, collections, increment, names, other_writes};
 use super::{Cluster, ROUND_TRIP_US, put, text};
-use crate::data::consistency::Consistency;
+use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
 use crate::data::op::{Condition, DeadlineCondition, Op, Reply, Request, SetExpiry};
 use crate::data::sorted::{self, Position, ScoreRule, Selection, SortedOp};
@@ -13,6 +13,29 @@ use crate::node::event::{Event, News};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
 use crate::ring::record::{LATEST_VERSION, OUTCOMES_VERSION, PROVENANCE_VERSION};
+
+#[test]
+fn a_sibling_with_an_old_context_does_not_take_the_ttl_of_a_deleted_key() {
+    for version in [OUTCOMES_VERSION, LATEST_VERSION] {
+        let mut cluster = Cluster { repairs: false, ..Cluster::new() };
+        cluster.set_version(version);
+        let sibling = |value: &'static str, context| Op::SiblingsPut { value: value.into(), context };
+        let Reply::Siblings { context, .. } = cluster.run(0, "k", sibling("old", None)) else { panic!("no siblings") };
+        cluster.isolate(Some(2));
+        cluster.expire_after(2, 5_000);
+        assert_eq!(cluster.run(0, "k", Op::Delete), Reply::Bool(true));
+        cluster.isolate(Some(1));
+        let put = cluster.request(
+            "k",
+            sibling("new", Some(context)),
+            Consistency { read: Level::Count(1), ..Consistency::default() },
+        );
+        cluster.call(0, put, Terms::default()).0.result.unwrap();
+        cluster.repairs = true;
+        cluster.heal();
+        cluster.each_owner_answers(&Op::Exists, &Reply::Bool(true));
+    }
+}
 
 #[test]
 fn an_expiry_spares_the_later_entries_of_a_collection_of_any_size() {

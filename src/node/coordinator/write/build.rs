@@ -1,7 +1,7 @@
 //! Plans a write from the merged rows, builds its delta and stores the delta on the coordinator.
 
 use super::decision::{Situation, WriteDecision};
-use super::relocate::previous_tally;
+use super::relocate::{self, previous_tally};
 use crate::data::clock::Hlc;
 use crate::data::extended::Access;
 use crate::data::id::{Dot, Incarnation};
@@ -325,6 +325,8 @@ pub(in crate::node::coordinator) fn plan_write(
             running.provisional.dots = delta.mutations.iter().map(|mutation| mutation.dot).collect();
             cx.provisional.begin(running.partition, &running.provisional.dots, beside);
         }
+        let seen = &cx.replica.state(cx.overlay, running.partition)?.seen;
+        running.provisional.removed_before = relocate::removed_before(&delta, object, seen);
         delta.basis = Some(basis);
     }
     let finds_nothing =

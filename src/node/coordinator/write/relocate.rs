@@ -1,6 +1,7 @@
 //! Moves a write to the right TTL generation (the part of a key's history that shares one expiry) after its coordinator
 //! missed a TTL change or a deletion.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use crate::data::collect::CollectTree;
@@ -151,6 +152,25 @@ pub fn decide(
         Some(_) => witnesses.all(|it| it.is_reset || strays.seen.contains(it.dot)),
     };
     (missed || closed).then(|| Move { joins: if alone { TargetGeneration::New } else { joins() }, ended, ends })
+}
+
+/// Returns the dots that `delta` removes from rows which `object` lacks, although the causal context `seen` has those dots.
+pub(super) fn removed_before(delta: &Delta, object: &Object, seen: &Context) -> Vec<Dot> {
+    let effects = delta.mutations.iter().flat_map(|one| &one.effects);
+    let of_missing_rows =
+        effects.filter(|effect| !effect.removed().is_empty() && !object.rows.contains_key(&effect.path));
+    of_missing_rows.flat_map(Effect::removed).copied().filter(|dot| seen.contains(*dot)).collect()
+}
+
+/// Returns `delta` without the removals of `dots`. An entry that a write replaces shows that its generation was live, but one that
+/// was already gone does not.
+pub(super) fn without_removals<'a>(delta: &'a Delta, dots: &[Dot]) -> Cow<'a, Delta> {
+    let mut delta = Cow::Borrowed(delta);
+    if !dots.is_empty() {
+        let effects = delta.to_mut().mutations.iter_mut().flat_map(|one| &mut one.effects);
+        effects.for_each(|effect| effect.removes.retain(|dot| !dots.contains(dot)));
+    }
+    delta
 }
 
 /// Returns true if later writes of the coordinator have overtaken `delta`, and the reporting owner knows nothing else that the

@@ -431,6 +431,7 @@ fn check_placement(
     let state = cx.replica.state(cx.overlay, running.partition)?;
     let knows = |dot| state.seen.contains(dot) || state.dead.contains(&dot);
     let is_provisional = |dot| cx.provisional.holds(running.partition, dot);
+    let delta = &*relocate::without_removals(delta, &running.provisional.removed_before);
     let Some(mut there) = relocate::decide(strays, delta, &here, knows, is_provisional, wall_ms) else {
         return Ok(None);
     };
