@@ -30,8 +30,14 @@ use crate::wire::trace::TracedTicket;
 
 /// The most loads that one lane runs at once.
 const LOADS_MAX: usize = 32;
-/// After a load has waited for the disk, this many inputs are all checked against the cache.
-const CHECKS_AFTER_WAIT: u32 = 4_096;
+/// Every input is checked against the cache while more than one recent load in this many has slept. A load also sleeps for other
+/// reasons than the disk, so one sleep proves nothing.
+const LOADS_PER_SLEEP: u32 = 20;
+/// About this many loads are recent. They also cease to be recent after about `RECENT_CHECKS` checks.
+const RECENT_LOADS: u32 = 64;
+const RECENT_CHECKS: u32 = 4_096;
+/// The share of all loads.
+const WHOLE: u32 = 1 << 24;
 /// Otherwise checks take one part in this many of the lane's time. They are useless while the operating system caches
 /// all files, because a read then costs less than a switch of threads.
 const SAMPLING_DIVISOR: u64 = 100;
@@ -65,18 +71,27 @@ impl Miss {
 /// Chooses the inputs that are checked against the cache.
 #[derive(Default)]
 struct Sampler {
-    checks_left: u32,
+    /// The share of the recent loads that have slept, out of `WHOLE`.
+    slept: u32,
     next_us: u64,
 }
 
 impl Sampler {
+    fn waits_for_disk(&self) -> bool {
+        self.slept > WHOLE / LOADS_PER_SLEEP
+    }
+
     fn is_due(&self, now_us: u64) -> bool {
-        self.checks_left > 0 || now_us >= self.next_us
+        self.waits_for_disk() || now_us >= self.next_us
+    }
+
+    fn record_load(&mut self, has_slept: bool) {
+        self.slept = self.slept - self.slept / RECENT_LOADS + u32::from(has_slept) * (WHOLE / RECENT_LOADS);
     }
 
     fn charge(&mut self, now_us: u64, cost_us: u64) {
-        if let Some(left) = self.checks_left.checked_sub(1) {
-            self.checks_left = left;
+        if self.waits_for_disk() {
+            self.slept -= self.slept / RECENT_CHECKS;
         } else {
             let earliest_us = now_us.saturating_sub(BURST_US * SAMPLING_DIVISOR);
             self.next_us = self.next_us.max(earliest_us) + cost_us.clamp(1, BURST_US / 4) * SAMPLING_DIVISOR;
@@ -95,7 +110,7 @@ pub(super) struct Prefetch {
 impl Prefetch {
     pub(super) fn new() -> Self {
         // A node starts with empty caches.
-        let sampler = Sampler { checks_left: CHECKS_AFTER_WAIT, next_us: 0 };
+        let sampler = Sampler { slept: WHOLE, next_us: 0 };
         Self { parked: KeyQueues::new(), loads: BTreeMap::new(), running: 0, sampler }
     }
 
@@ -218,9 +233,7 @@ impl Lane {
     pub(super) fn finish_load(&mut self, number: u64, has_waited: bool) {
         self.prefetch.running -= 1;
         self.prefetch.parked.mark_loaded(number);
-        if has_waited {
-            self.prefetch.sampler.checks_left = CHECKS_AFTER_WAIT;
-        }
+        self.prefetch.sampler.record_load(has_waited);
         self.start_load();
     }
 
@@ -313,6 +326,18 @@ mod tests {
     fn only_a_busy_lane_without_disk_reads_skips_checks() {
         assert_eq!(checked(Sampler::default(), 1_000), 100_000);
         assert_eq!(checked(Sampler::default(), 10), 2_000);
-        assert_eq!(checked(Sampler { checks_left: CHECKS_AFTER_WAIT, next_us: 0 }, 0), 4_097);
+        assert!((10_000..15_000).contains(&checked(Sampler { slept: WHOLE, next_us: 0 }, 0)));
+    }
+
+    #[test]
+    fn only_frequent_sleeps_make_a_lane_check_every_input() {
+        for (loads_per_sleep, expected) in [(1, true), (5, true), (50, false), (1_000, false)] {
+            let mut sampler = Sampler { slept: if expected { 0 } else { WHOLE }, next_us: 0 };
+            for number in 0..10_000 {
+                sampler.charge(0, 5);
+                sampler.record_load(number % loads_per_sleep == 0);
+                assert!(number < 500 || sampler.waits_for_disk() == expected, "{loads_per_sleep}, {number}");
+            }
+        }
     }
 }
