@@ -17,6 +17,9 @@ const FINGERPRINTS_MAX: usize = 1_000;
 /// Maximum length of `join`.
 const SEEDS_MAX: usize = 64;
 
+/// The largest share of the memory, in percent. With more, the buffers that come on top of it would not fit.
+const SHARE_MAX: u64 = 60;
+
 /// A setting's value before it is parsed.
 #[derive(Clone, Copy)]
 pub enum Raw<'a> {
@@ -92,6 +95,19 @@ pub fn size(least: u64, most: u64) -> Kind<u64> {
         show_size(&most)
     );
     Kind::new(read, show_size, &allowed)
+}
+
+/// A size, or a share of the memory that `limit_bytes` finds, written as `"33%"`. A share is rounded down to whole MiB.
+pub(super) fn size_or_share(least: u64, most: u64, limit_bytes: fn() -> Option<u64>) -> Kind<u64> {
+    let Kind { read, show, allowed, .. } = size(least, most);
+    let read = move |raw: Raw| match raw.text().and_then(|text| text.strip_suffix('%')) {
+        Some(percent) => {
+            let percent: u64 = percent.trim_end().parse().ok().filter(|percent| (1..=SHARE_MAX).contains(percent))?;
+            Some((((limit_bytes()? >> 20) * percent / 100) << 20).clamp(least, most))
+        }
+        None => read(raw),
+    };
+    Kind::new(read, show, &format!("{allowed}, or a share of the machine's memory from \"1%\" to \"{SHARE_MAX}%\""))
 }
 
 /// A duration in whole milliseconds, written as `"250ms"`, `"2s"` or `"10m"`.
@@ -282,6 +298,21 @@ fn show_time(time_ms: &u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_share_follows_the_memory_limit() {
+        let read =
+            |text, limit| (size_or_share(32 << 20, 1 << 42, limit).read)(Raw::Typed(text)).map(|bytes| bytes >> 20);
+        assert_eq!(
+            ["33%", "50 %", "1GiB"].map(|text| read(text, || Some(12 << 30))),
+            [Some(4_055), Some(6_144), Some(1_024)]
+        );
+        assert_eq!(["0%", "61%", "%", "1.5%", "-3%"].map(|text| read(text, || Some(12 << 30))), [None; 5]);
+        assert_eq!(
+            [read("1%", || Some(256 << 20)), read("33%", || None), read("1GiB", || None)],
+            [Some(32), None, Some(1_024)]
+        );
+    }
 
     #[test]
     fn sizes_and_times_round_trip() {

@@ -200,7 +200,8 @@ fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path, extra: &mu
         tls.unwrap_or_default(),
         layout,
     );
-    config.memory_bytes = reader.or(root, "memory", size(32 << 20, 1 << 42), config.memory_bytes);
+    let memory = kinds::size_or_share(32 << 20, 1 << 42, crate::host::resources::memory_limit_bytes);
+    config.memory_bytes = reader.or(root, "memory", memory, config.memory_bytes);
     config.threads = reader.or(root, "threads", whole(0, 256), config.threads);
     config.lanes = reader.or(root, "lanes", whole(0, 256), config.lanes);
     config.fsync_interval_ms = reader.or(root, "fsync_interval", time_ms(1, 10_000), config.fsync_interval_ms);

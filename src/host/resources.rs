@@ -17,6 +17,11 @@ pub(crate) fn client_bytes_max(memory_bytes: u64) -> u64 {
     memory_bytes.clamp(64 << 20, 1 << 30)
 }
 
+/// Returns the memory of this process's machine or container, whichever is less.
+pub(crate) fn memory_limit_bytes() -> Option<u64> {
+    Kernel { root: Path::new("/") }.memory_bytes()
+}
+
 /// Returns the memory and threads that the settings allow, beside the memory and CPU that the machine or container provides.
 pub(super) fn of(config: &NodeConfig) -> Resources {
     let (memory, kernel) = (config.memory_bytes, Kernel { root: Path::new("/") });

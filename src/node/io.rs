@@ -86,7 +86,7 @@ pub struct ShardOptions {
 }
 
 impl ShardOptions {
-    /// Returns the default settings of `deploy/node.toml` for a node with a single shard.
+    /// Returns the default settings for a node with a single shard.
     pub fn new(me: NodeId) -> Self {
         Self {
             me,

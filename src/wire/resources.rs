@@ -73,6 +73,11 @@ impl Resources {
         (self.threads * 1_000).min(self.cpu_limit_millicores.unwrap_or(u64::MAX))
     }
 
+    /// Returns true if a store of this size is much larger than the node's memory, although the machine has much more.
+    pub(crate) fn could_cache_more(self, store_bytes: u64) -> bool {
+        store_bytes.min(self.memory_limit_bytes.unwrap_or(0)) / 4 > self.memory_allowed_bytes
+    }
+
     pub(crate) fn excesses(self) -> impl Iterator<Item = Excess> {
         let (allowed, threads) = (self.memory_allowed_bytes, self.threads);
         let memory = self.memory_limit_bytes.filter(|limit| allowed > *limit).map(|limit| Excess {

@@ -7,11 +7,13 @@ use tidewater::cli::config::{parse, settings};
 
 const EXAMPLE: &str = include_str!("../../deploy/node.toml");
 
-/// The settings of deploy/node.toml that have no default, or whose default depends on other settings.
+/// The settings of deploy/node.toml that have no default, or whose default depends on other settings. The default of `memory`
+/// suits nodes that share a machine, and the example one that has its own.
 const MINIMAL: &str = r#"
 cluster = "shop"
 name = "n1"
 data = "/var/lib/tidewater"
+memory = "33%"
 tls = { authority = "/etc/tidewater/tls/ca.crt", certificate = "/etc/tidewater/tls/n1.crt", key = "/etc/tidewater/tls/n1.key" }
 layout = { members = [
     { name = "n1", zone = "a", quic = "10.0.0.1:9001", resp = "n1.example.net:7001", http = "10.0.0.1:8001" },

@@ -266,15 +266,22 @@ fn encryption(cluster: &ClusterStatus) -> Check {
 }
 
 fn resources(cluster: &ClusterStatus) -> Check {
-    let (mut findings, mut reporting) = (Vec::new(), 0);
+    let (mut findings, mut reporting, mut cramped) = (Vec::new(), 0, Vec::new());
     for status in statuses(cluster) {
         let Some(resources) = Resources::of_counters(&status.counters) else { continue };
         reporting += 1;
+        cramped.extend(resources.could_cache_more(status.store_bytes).then_some(status.name.as_str()));
         for excess in resources.excesses() {
             findings.push(Finding::warning(format!("{} {}", status.name, excess.problem), excess.advice));
         }
     }
-    let passed = format!("{} reported settings within the limits on memory and CPU", counted(reporting, "node"));
+    let mut passed = format!("{} reported settings within the limits on memory and CPU", counted(reporting, "node"));
+    if !cramped.is_empty() {
+        passed += &format!(
+            "; the store far exceeds the cache on {}, where `memory = \"33%\"` would use spare memory",
+            cramped.join(", ")
+        );
+    }
     Check { name: "resources", passed, findings }
 }
 

@@ -70,6 +70,21 @@ fn a_healthy_cluster_has_no_findings() {
 }
 
 #[test]
+fn a_large_store_beside_spare_memory_is_mentioned_without_a_warning() {
+    for (store_bytes, limit_bytes, expected) in
+        [(9 << 30, 12 << 30, true), (1 << 30, 12 << 30, false), (9 << 30, 1 << 30, false)]
+    {
+        let probed = probed(|status| {
+            status.store_bytes = store_bytes;
+            status.counters.insert("memory_limit_bytes".into(), limit_bytes);
+        });
+        let text = text(&checks::all(&probed, Validity::of_days(400)));
+        assert_eq!(text.contains("the store far exceeds the cache on a"), expected, "{text}");
+        assert!(text.ends_with("0 failures, 0 warnings\n"), "{text}");
+    }
+}
+
+#[test]
 fn each_problem_gets_one_finding_with_its_remedy() {
     let mut firewalled = probed(|_| {});
     firewalled.cluster.nodes[1].1 = Err("timed out".into());
