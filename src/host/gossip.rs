@@ -142,7 +142,9 @@ pub async fn run(
         let now_us = clock::mono_us();
         if now_us >= sample_at_us {
             sample_at_us = now_us + LINK_SAMPLE_US;
-            peers.sample_links(now_us);
+            for node in peers.sample_links(now_us) {
+                handle.tell_lanes(|| Arrival::News(News::Transferring(node)));
+            }
         }
         let wait_us = membership.poll_timeout().map_or(HEARTBEAT_US, |at_us| at_us.saturating_sub(now_us));
         let wait = Duration::from_micros(wait_us.min(HEARTBEAT_US).min(tick_at_us.saturating_sub(now_us)));

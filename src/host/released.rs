@@ -79,7 +79,7 @@ impl LaneInput {
             Arrival::Call(_)
             | Arrival::Flush { .. }
             | Arrival::Feed { .. }
-            | Arrival::News(News::RoundTrip(..) | News::PortClosed(_) | News::Limits(_)) => {
+            | Arrival::News(News::RoundTrip(..) | News::PortClosed(_) | News::Transferring(_) | News::Limits(_)) => {
                 unreachable!("only a handle sends these, and only to its own lanes")
             }
             Arrival::ScanRound { mut scans, .. } => {

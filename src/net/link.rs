@@ -175,6 +175,17 @@ pub struct PathCounts {
     pub packet_bytes: u16,
 }
 
+/// The counters that show whether long frames are under way on a link.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Flow {
+    /// The bytes of the frames that QUIC has been given, and of the packets that it has sent and received.
+    pub queued_bytes: u64,
+    pub sent_bytes: u64,
+    pub received_bytes: u64,
+    /// True if a frame has arrived in part, on any stream but the foreground one.
+    pub is_mid_frame: bool,
+}
+
 /// The result of a link's handshake.
 pub(super) struct Negotiated {
     pub peer: PeerIdentity,
@@ -206,6 +217,8 @@ struct Inner {
     frames_received: AtomicU64,
     bytes_received: AtomicU64,
     reads: AtomicU64,
+    /// The number of streams, besides the foreground one, on which a frame has arrived in part.
+    partial_frames: AtomicU64,
     opened: Instant,
     /// Estimates how long requests were delayed in transit. Used only on links accepted from native clients.
     transit: Mutex<TransitDelay>,
@@ -289,6 +302,16 @@ impl Link {
             packets_lost: path.lost_packets,
             slowdowns: path.congestion_events,
             packet_bytes: path.current_mtu,
+        }
+    }
+
+    pub(crate) fn flow(&self) -> Flow {
+        let ConnectionStats { udp_tx, udp_rx, .. } = self.0.connection.stats();
+        Flow {
+            queued_bytes: self.0.bytes_sent.load(Ordering::Relaxed),
+            sent_bytes: udp_tx.bytes,
+            received_bytes: udp_rx.bytes,
+            is_mid_frame: self.0.partial_frames.load(Ordering::Relaxed) > 0,
         }
     }
 
@@ -428,6 +451,7 @@ impl Link {
             frames_received: AtomicU64::new(0),
             bytes_received: AtomicU64::new(0),
             reads: AtomicU64::new(0),
+            partial_frames: AtomicU64::new(0),
             opened: entropy::instant(),
             transit: Mutex::default(),
         }));
@@ -484,7 +508,7 @@ impl Drop for CloseOnPanic<'_> {
 
 async fn read(link: Link, class: Class, mut stream: RecvStream, sink: Arc<dyn Sink>) {
     let _guard = CloseOnPanic(&link);
-    let mut reader = FrameReader::new(link.0.frame_bytes_max);
+    let (mut reader, mut was_partial) = (FrameReader::new(link.0.frame_bytes_max), false);
     loop {
         match stream.read_buf(reader.space()).await {
             Ok(0) => {
@@ -507,6 +531,12 @@ async fn read(link: Link, class: Class, mut stream: RecvStream, sink: Arc<dyn Si
                 Err(error) => break Some(error),
             }
         };
+        let is_partial = class != Class::Foreground && reader.bytes_held() > 0;
+        match (std::mem::replace(&mut was_partial, is_partial), is_partial) {
+            (false, true) => add(&link.0.partial_frames, 1),
+            (true, false) => _ = link.0.partial_frames.fetch_sub(1, Ordering::Relaxed),
+            _ => {}
+        }
         if !frames.is_empty() {
             let count = frames.len() as u64;
             add(&link.0.frames_received, count);

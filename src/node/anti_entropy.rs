@@ -25,7 +25,7 @@ const LOG_PULLS_MAX: usize = 2;
 /// The limit on concurrent log pulls rises by one for each multiple of this duration in the peer's round-trip time. A
 /// distant peer's pages spend longer in transit, where they use no CPU.
 const RTT_PER_EXTRA_PULL_US: u64 = 20_000;
-/// A pull that gets no reply within this time is abandoned and may be retried with another peer.
+/// A pull that makes no progress for this long is abandoned and may be retried with another peer.
 const PULL_TIMEOUT_US: u64 = 5_000_000;
 /// After this many anti-entropy rounds, every partition's causal context is reported to the peers again, even if it has
 /// not changed.
@@ -362,6 +362,13 @@ impl AntiEntropy {
                 true
             }
             _ => false,
+        }
+    }
+
+    /// Gives each pull from this peer its whole time again.
+    pub(crate) fn await_pulls(&mut self, now_us: u64, peer: NodeId) {
+        for pull in self.pulls.values_mut().filter(|pull| pull.from == peer) {
+            pull.deadline_us = pull.deadline_us.max(now_us + PULL_TIMEOUT_US);
         }
     }
 

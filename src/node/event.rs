@@ -63,6 +63,8 @@ pub(crate) enum News {
     PortClosed(NodeId),
     /// The handshake of a new connection to this peer has measured a round trip of this many microseconds.
     RoundTrip(NodeId, u64),
+    /// The link to this peer is working off a backlog, in which the messages of any transfer may wait.
+    Transferring(NodeId),
 }
 
 /// A client's request for one key.

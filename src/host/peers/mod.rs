@@ -21,6 +21,7 @@ mod links;
 mod loss;
 mod non_members;
 mod peer;
+mod progress;
 mod search;
 mod silence;
 
@@ -288,9 +289,11 @@ impl Peers {
     }
 
     /// Measures each member's packet loss, and closes the links to members that no longer answer. Call it once a second.
-    pub(super) fn sample_links(&self, now_us: u64) {
+    /// Returns the members whose links are working off a backlog.
+    pub(super) fn sample_links(&self, now_us: u64) -> Vec<NodeId> {
         let peers = self.0.peers.read().expect("no code panics under the lock");
         peers.values().for_each(|peer| peer.sample_link(now_us));
+        peers.values().filter(|peer| peer.sample_progress()).map(|peer| peer.member.id).collect()
     }
 
     /// Returns the name of each member to which packets were recently lost, with the lost share in thousandths.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use super::loss::LossWindow;
+use super::progress::Progress;
 use super::search::Search;
 use super::silence::Silence;
 use crate::data::id::NodeId;
@@ -116,6 +117,7 @@ pub(super) struct Links {
     pub ended: u64,
     /// Detects when the member stops answering on the link that is in use for sending.
     silence: Silence,
+    progress: Progress,
 }
 
 impl Peer {
@@ -258,6 +260,11 @@ impl Peer {
             let both = links.dialled.iter().chain(&links.accepted);
             both.for_each(|link| link.close(CloseCode::Done, "timed out: the packets on the link got no answer"));
         }
+    }
+
+    /// Returns true if the current link has advanced a backlog since the last call.
+    pub fn sample_progress(&self) -> bool {
+        self.current().map(|link| link.flow()).is_some_and(|flow| lock(&self.links).progress.sample(flow))
     }
 
     pub fn report(&self) -> PeerReport {

@@ -16,7 +16,7 @@ use crate::node::replica::upper_bound;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Role, Ticket};
 
-/// A hint that is not acknowledged within this time is sent again.
+/// A hint is sent again if it is not acknowledged, and has made no progress for this long.
 const HINT_RETRY_US: u64 = 3_000_000;
 /// Maximum number of hint pages (one per partition) in flight to one owner. It is small, so that even a busy owner can
 /// acknowledge them all within [`HINT_RETRY_US`].
@@ -142,6 +142,14 @@ impl Handoff {
 
     pub fn handle_link_down(&mut self, peer: NodeId) {
         self.deliveries.abandon(|delivery| delivery.owner == peer);
+    }
+
+    /// Gives each hint that this peer has yet to acknowledge its whole time again.
+    pub fn await_transfers(&mut self, now: Now, peer: NodeId) {
+        let deliveries =
+            self.deliveries.in_flight.values_mut().filter(|it| it.owner == peer).map(|it| &mut it.deadline_us);
+        let offloads = self.offloads.values_mut().filter(|it| it.waiting.contains(&peer)).map(|it| &mut it.deadline_us);
+        deliveries.chain(offloads).for_each(|deadline_us| *deadline_us = now.mono_us + HINT_RETRY_US);
     }
 
     /// Returns true if the write acknowledgement with this ticket is for a hint.

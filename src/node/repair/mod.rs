@@ -97,6 +97,13 @@ impl Repair {
         (self.round_at_us, self.parts_due) = (now.mono_us, ROUND_PARTS);
     }
 
+    /// Starts the timers of all transfers from a peer again, because the link is busy and their answers may be on the way.
+    pub fn await_transfers(&mut self, now: Now, peer: NodeId) {
+        self.anti_entropy.await_pulls(now.mono_us, peer);
+        self.operation_sync.await_pages(now.mono_us, peer);
+        self.await_chunks(now.mono_us, peer);
+    }
+
     /// Ends all transfers with a peer that is down or has lost its connection.
     pub fn handle_link_down(&mut self, cx: &mut ShardContext, peer: NodeId) {
         self.anti_entropy.peer_left(peer);

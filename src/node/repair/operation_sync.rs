@@ -63,6 +63,14 @@ impl OperationSync {
             former.all(|holder| view.is_holder(*partition, holder) && view.is_active(holder))
         });
     }
+
+    /// Gives each unanswered request to this peer its whole time again.
+    pub(super) fn await_pages(&mut self, now_us: u64, peer: NodeId) {
+        let comparisons = self.comparisons.values_mut().filter_map(|all| all.get_mut(&peer));
+        for comparison in comparisons.filter(|it| it.ticket.is_some() && now_us < it.waits_until_us) {
+            comparison.waits_until_us = now_us + TIMEOUT_US;
+        }
+    }
 }
 
 impl Repair {

@@ -320,6 +320,11 @@ impl Shard {
                 coordinator.repeat_reports(&mut cx, node);
                 Ok(())
             }
+            Event::News(News::Transferring(node)) => {
+                self.background.repair.await_transfers(now, node);
+                self.background.handoff.await_transfers(now, node);
+                Ok(())
+            }
             Event::News(News::PortClosed(node)) => self.handle_closed_port(now, node, overlay, out),
             Event::News(News::LinkUp(node)) => {
                 self.coordinator.lifecycle.forwarder.forget_clock(node);

@@ -49,6 +49,7 @@ mod serial_then_plain;
 mod serial_time;
 mod sessions;
 mod streams;
+mod transfers;
 mod ttls;
 mod vouchers;
 mod wear;

@@ -14,7 +14,7 @@ use crate::wire::snapshot::{Chunk, Cursor, SnapshotBody};
 
 /// The most partitions that one shard streams at once, each with one chunk in flight.
 const STREAMS_MAX: usize = 16;
-/// A chunk is requested again if it does not arrive within this time. The transfer fails after [`TRIES_MAX`] attempts.
+/// A chunk is requested again if it makes no progress for this long. The transfer fails after [`TRIES_MAX`] attempts.
 const ANSWER_US: u64 = 2_000_000;
 const TRIES_MAX: u32 = 5;
 
@@ -80,6 +80,15 @@ impl Repair {
             self.schedule_snapshots(cx);
         }
         may_take
+    }
+
+    /// Gives each unanswered request to this peer its whole time again.
+    pub(in crate::node::repair) fn await_chunks(&mut self, now_us: u64, peer: NodeId) {
+        for incoming in self.snapshots.incoming.values_mut().filter(|incoming| incoming.from == peer) {
+            if let Stage::Asking { at_us, tries: 1.. } = &mut incoming.stage {
+                *at_us = now_us + ANSWER_US;
+            }
+        }
     }
 
     pub(super) fn schedule_snapshots(&mut self, cx: &mut ShardContext) {

@@ -1,0 +1,41 @@
+//! A transfer is not repeated while its link works off a backlog.
+
+use super::{Cluster, Envelope, Event, put};
+use crate::node::event::News;
+use crate::wire::message::{Body, Role};
+
+/// Holds the messages that `holds` selects for 20 s, and returns their number. Each link reports progress if `is_busy`.
+fn sent_in_20_s(mut cluster: Cluster, holds: fn(&Envelope) -> bool, is_busy: bool) -> usize {
+    cluster.holds = holds;
+    cluster.isolate(None);
+    let ids: Vec<_> = cluster.nodes.iter().map(|(id, ..)| *id).collect();
+    for _ in 0..20 {
+        cluster.wait(1);
+        for node in (0..ids.len()).filter(|_| is_busy) {
+            ids.iter().for_each(|peer| cluster.deliver(node, Event::News(News::Transferring(*peer))));
+        }
+    }
+    cluster.in_flight.len()
+}
+
+fn with_missed_write(size: usize) -> Cluster {
+    let mut cluster = Cluster::of(&["z"; 4][..size], 1);
+    cluster.isolate(Some(2));
+    cluster.run(0, "k", put("v"));
+    cluster
+}
+
+#[test]
+fn a_log_page_is_sent_again_only_on_an_idle_link() {
+    let is_page = |envelope: &Envelope| matches!(envelope.body(), Some(Body::PullReply { .. }));
+    let [busy, idle] = [true, false].map(|is_busy| sent_in_20_s(with_missed_write(3), is_page, is_busy));
+    assert!(busy == 1 && idle > 2, "{busy}, {idle}");
+}
+
+#[test]
+fn a_hint_is_sent_again_only_on_an_idle_link() {
+    let is_hint =
+        |envelope: &Envelope| matches!(envelope.body(), Some(Body::Replicate { role: Role::OwnerOfHint, .. }));
+    let [busy, idle] = [true, false].map(|is_busy| sent_in_20_s(with_missed_write(4), is_hint, is_busy));
+    assert!(busy == 1 && idle > 2, "{busy}, {idle}");
+}
