@@ -4,12 +4,13 @@ use std::sync::mpsc::Sender;
 
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
+use super::prefetch::Loaded;
 use super::{Lane, worker};
 use crate::host::clock;
 use crate::host::scheduler::Scheduler;
 use crate::node::lane;
 use crate::node::repair::{Job, Outcome};
-use crate::node::scheduler::Work;
+use crate::node::scheduler::{SliceStep, Work};
 use crate::storage::{StoreError, Tables};
 
 /// The assumed throughput of the network tasks, including encryption or decryption, in bytes per microsecond. Their CPU
@@ -19,9 +20,9 @@ const NETWORK_BYTES_PER_US: usize = 400;
 /// The result of work that a lane started outside its batches: a job on its worker thread, a load or an fsync.
 pub(super) enum Done {
     Job(Outcome),
-    /// The rows of the parked input `number` are cached. `has_waited` is true if they came from the disk.
+    /// The rows of an input or a step are cached. `has_waited` is true if they came from the disk.
     Load {
-        number: u64,
+        of: Loaded,
         has_waited: bool,
     },
     /// An fsync that began at the monotonic time `began_us` has ended.
@@ -67,8 +68,9 @@ impl Lane {
         if count > 0 {
             budget.record_requests(self.began_us, count, sum_us);
         }
-        let ready_us = budget.ready_us();
+        let mut ready_us = budget.ready_us();
         drop(budget);
+        self.prefetch.hold_steps(&mut ready_us);
         self.core.next_slice(ready_us)
     }
 
@@ -79,6 +81,9 @@ impl Lane {
             while tables.is_none()
                 && let Some(step) = lane.core.next_step(now.mono_us, work, clock::mono_us() - now.mono_us)
             {
+                if matches!(step, SliceStep::Own) && lane.load_for_step(work, overlay)? {
+                    break;
+                }
                 lane.core.run_step(now, (work, step), overlay, out)?;
                 tables = lane.core.shard.take_tables();
             }
@@ -146,7 +151,7 @@ impl Lane {
     /// Handles the end of a job, a load or an fsync.
     pub(super) fn take_done(&mut self, done: Done) {
         match done {
-            Done::Load { number, has_waited } => self.finish_load(number, has_waited),
+            Done::Load { of, has_waited } => self.finish_load(of, has_waited),
             _ if self.core.failure().is_some() => {}
             Done::Job(outcome) => self.core.receive_outcome(outcome, clock::mono_us()),
             Done::Sync { began_us, result } => {

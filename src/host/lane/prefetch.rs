@@ -4,6 +4,8 @@
 //! cannot change a result. Later inputs for the same key wait behind a parked one. While a bundle is parked, all later writes
 //! of its partition wait too: a removal carries earlier removals along, so it could apply one half of a parked `RENAME`.
 //! That queue and those of the keys may overtake each other, as messages on different streams do.
+//!
+//! A step of background work waits for its rows in the same way, and holds back only its own kind of work.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,6 +23,7 @@ use crate::host::reply::Requester;
 use crate::node::effects::Effects;
 use crate::node::event::{Event, News, OwnPage, Received};
 use crate::node::replica::Overlay;
+use crate::node::scheduler::{PerWork, Work};
 use crate::node::shard::Shard;
 use crate::storage::{Extent, Storage, StoreError};
 use crate::wire::message::Body;
@@ -52,6 +55,23 @@ pub(super) enum Waiting {
     OwnPage(OwnPage),
     /// A peer's message, and the traces of its frame.
     Message(Received, Option<Arc<[TracedTicket]>>),
+}
+
+/// The purpose of a load.
+#[derive(Clone, Copy)]
+pub(super) enum Loaded {
+    /// The parked input with this number.
+    Input(u64),
+    Step(Work),
+}
+
+/// The state of the next step of one kind of background work.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StepRows {
+    Unchecked,
+    Loading,
+    /// The step runs without another check, because a small cache may never hold all its rows.
+    Loaded,
 }
 
 /// The reason to park an input.
@@ -104,6 +124,7 @@ pub(super) struct Prefetch {
     /// The loads that wait for a thread, by the number of their input.
     loads: BTreeMap<u64, Vec<Extent>>,
     running: usize,
+    steps: PerWork<StepRows>,
     sampler: Sampler,
 }
 
@@ -111,7 +132,22 @@ impl Prefetch {
     pub(super) fn new() -> Self {
         // A node starts with empty caches.
         let sampler = Sampler { slept: WHOLE, next_us: 0 };
-        Self { parked: KeyQueues::new(), loads: BTreeMap::new(), running: 0, sampler }
+        Self {
+            parked: KeyQueues::new(),
+            loads: BTreeMap::new(),
+            running: 0,
+            steps: [StepRows::Unchecked; Work::ALL.len()],
+            sampler,
+        }
+    }
+
+    /// Postpones each kind of work whose next step waits for a load.
+    pub(super) fn hold_steps(&self, ready_us: &mut PerWork<u64>) {
+        ready_us
+            .iter_mut()
+            .zip(self.steps)
+            .filter(|(_, rows)| *rows == StepRows::Loading)
+            .for_each(|(at_us, _)| *at_us = u64::MAX);
     }
 
     /// Moves the `miss` of a bundle, and any write behind a parked bundle, into one queue for their partition.
@@ -134,21 +170,42 @@ impl Lane {
         key: Option<&Key>,
         predict: impl FnOnce(&mut Shard) -> Vec<Extent>,
     ) -> Option<Miss> {
-        let Prefetch { parked, sampler, .. } = &mut self.prefetch;
-        let is_checked = sampler.is_due(self.began_us);
-        if !is_checked && parked.is_empty() || self.core.failure().is_some() {
+        let is_checked = self.prefetch.sampler.is_due(self.began_us);
+        if !is_checked && self.prefetch.parked.is_empty() || self.core.failure().is_some() {
             return None;
         }
-        let mut extents = Vec::new();
-        if is_checked {
-            let began_us = clock::mono_us();
-            extents = predict(&mut self.core.shard);
-            let cached = extents.iter().take_while(|extent| self.shared.store.is_cached(extent)).count();
-            extents.drain(..cached);
-            sampler.charge(began_us, clock::mono_us() - began_us + if extents.is_empty() { 0 } else { HANDOFF_US });
-        }
+        let extents = if is_checked { self.uncached(predict) } else { Vec::new() };
         let key = key.map_or(0, key_hash);
-        (!extents.is_empty() || parked.has_key(key)).then_some(Miss { key, extents })
+        (!extents.is_empty() || self.prefetch.parked.has_key(key)).then_some(Miss { key, extents })
+    }
+
+    /// Returns the predicted extents from the first one that is not cached.
+    fn uncached(&mut self, predict: impl FnOnce(&mut Shard) -> Vec<Extent>) -> Vec<Extent> {
+        let began_us = clock::mono_us();
+        let mut extents = predict(&mut self.core.shard);
+        let cached = extents.iter().take_while(|extent| self.shared.store.is_cached(extent)).count();
+        extents.drain(..cached);
+        self.prefetch
+            .sampler
+            .charge(began_us, clock::mono_us() - began_us + if extents.is_empty() { 0 } else { HANDOFF_US });
+        extents
+    }
+
+    /// Starts a load and returns true if the next step of `work` must wait for its rows.
+    pub(super) fn load_for_step(&mut self, work: Work, overlay: &Overlay) -> Result<bool, StoreError> {
+        let rows = std::mem::replace(&mut self.prefetch.steps[work as usize], StepRows::Unchecked);
+        if rows == StepRows::Loaded || !self.prefetch.sampler.is_due(clock::mono_us()) {
+            return Ok(false);
+        }
+        let predicted = self.core.shard.step_extents(work, overlay)?;
+        let extents = if predicted.is_empty() { predicted } else { self.uncached(|_| predicted) };
+        if extents.is_empty() {
+            return Ok(false);
+        }
+        self.core.shard.count_prefetch();
+        self.prefetch.steps[work as usize] = StepRows::Loading;
+        self.load(Loaded::Step(work), extents);
+        Ok(true)
     }
 
     /// Like [`Lane::find_miss`], for one write or all writes of a bundle. `find` returns the miss of each.
@@ -220,19 +277,26 @@ impl Lane {
         if self.prefetch.running < LOADS_MAX
             && let Some((number, extents)) = self.prefetch.loads.pop_first()
         {
-            self.prefetch.running += 1;
-            let (shared, done) = (self.shared.clone(), self.background.done_sender.clone());
-            tokio::task::spawn_blocking(move || {
-                let before = thread_waits();
-                extents.iter().take_while(|_| !done.is_closed()).for_each(|extent| shared.store.prefetch(extent));
-                drop(done.send(Done::Load { number, has_waited: thread_waits() > before }));
-            });
+            self.load(Loaded::Input(number), extents);
         }
     }
 
-    pub(super) fn finish_load(&mut self, number: u64, has_waited: bool) {
+    fn load(&mut self, of: Loaded, extents: Vec<Extent>) {
+        self.prefetch.running += 1;
+        let (shared, done) = (self.shared.clone(), self.background.done_sender.clone());
+        tokio::task::spawn_blocking(move || {
+            let before = thread_waits();
+            extents.iter().take_while(|_| !done.is_closed()).for_each(|extent| shared.store.prefetch(extent));
+            drop(done.send(Done::Load { of, has_waited: thread_waits() > before }));
+        });
+    }
+
+    pub(super) fn finish_load(&mut self, of: Loaded, has_waited: bool) {
         self.prefetch.running -= 1;
-        self.prefetch.parked.mark_loaded(number);
+        match of {
+            Loaded::Input(number) => self.prefetch.parked.mark_loaded(number),
+            Loaded::Step(work) => self.prefetch.steps[work as usize] = StepRows::Loaded,
+        }
         self.prefetch.sampler.record_load(has_waited);
         self.start_load();
     }

@@ -12,8 +12,9 @@ use crate::node::gc_watermark::{GcBounds, GcRounds};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::repair::Repair;
 use crate::node::replica::gc::Position;
+use crate::node::replica::{Overlay, Replica};
 use crate::ring::view::View;
-use crate::storage::StoreError;
+use crate::storage::{Extent, StoreError};
 use crate::wire::message::{Answer, Body, Fence, Question, Ticket};
 
 use crate::node::io::ShardOptions;
@@ -286,6 +287,12 @@ impl Gc {
             self.collecting = Some((partition, cut, Position::default()));
             self.collect_at_us = cx.now.mono_us;
         }
+    }
+
+    /// Returns the rows that the next step of the collector is going to read.
+    pub fn extents(&self, replica: &Replica, overlay: &Overlay) -> Result<Vec<Extent>, StoreError> {
+        let Some((partition, cut, position)) = &self.collecting else { return Ok(Vec::new()) };
+        replica.collection_extents(overlay, *partition, cut, position)
     }
 
     /// Runs one bounded step of the garbage collector and schedules the next.

@@ -13,7 +13,7 @@ use crate::node::context::SHARD_TICKET;
 use crate::node::effects::Effects;
 use crate::node::replica::Overlay;
 use crate::node::scheduler::{PerWork, Work};
-use crate::storage::StoreError;
+use crate::storage::{Extent, StoreError};
 use crate::wire::control::HandoverBody;
 use crate::wire::message::{Body, Role};
 use crate::wire::shard_message::Message;
@@ -113,8 +113,19 @@ impl Shard {
         overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
-        let task = Task::ALL.into_iter().filter(|task| task.work() == work).min_by_key(|task| self.due_us(*task));
-        task.map_or(Ok(()), |task| self.run_if_due(now, task, overlay, out))
+        self.next_task(work).map_or(Ok(()), |task| self.run_if_due(now, task, overlay, out))
+    }
+
+    /// Returns the rows that the next step of this kind of work is going to read, as far as they are known.
+    pub(crate) fn step_extents(&self, work: Work, overlay: &Overlay) -> Result<Vec<Extent>, StoreError> {
+        match self.next_task(work) {
+            Some(Task::Collect) => self.background.gc.extents(&self.replica, overlay),
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    fn next_task(&self, work: Work) -> Option<Task> {
+        Task::ALL.into_iter().filter(|task| task.work() == work).min_by_key(|task| self.due_us(*task))
     }
 
     /// Runs one step of every task that is due, for a host without a scheduler.

@@ -63,6 +63,11 @@ pub(super) enum CloseMode {
 }
 
 impl Closing {
+    /// Returns the key, and the last of its rows that the scan has examined.
+    pub(super) fn place(&self) -> (&Key, Option<&Vec<u8>>) {
+        (&self.key, self.after.as_ref())
+    }
+
     pub(super) fn new(note: Vec<u8>, mark: Option<Hlc>, key: Key, generation: Generation, mode: CloseMode) -> Self {
         Self {
             note,

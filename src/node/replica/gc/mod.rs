@@ -39,7 +39,7 @@ use crate::data::row::{Deadline, Generation, Row, tally_holds, tally_is_live};
 use crate::node::gc_watermark::GcBounds;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replies::REPLIES;
-use crate::storage::{Space, StoreError};
+use crate::storage::{Extent, Space, StoreError};
 use crate::wire::codec;
 use crate::wire::message::Scope;
 
@@ -55,6 +55,8 @@ const STEP_MAX: usize = 256;
 /// The maximum number of TTL generations (groups of a key's entries that expire together) that one garbage-collection
 /// step cleans up. Each costs a scan of its key, and thousands can expire per second.
 const CLOSED_MAX: usize = 64;
+/// The number of a key's rows that are loaded for one of its notes.
+const FIRST_ROWS: usize = 16;
 /// The delay in milliseconds before garbage collection looks again at a row that is old enough to collect but still
 /// needed.
 const RETRY_AFTER_MS: u64 = 60_000;
@@ -166,7 +168,7 @@ impl Replica {
         mark: Option<u64>,
     ) -> Result<(), StoreError> {
         let clock_ms = self.clock.last().wall_ms();
-        let due_ms = if due_ms <= clock_ms { 0 } else { round_due_time(due_ms, clock_ms) };
+        let due_ms = if due_ms <= clock_ms { 0 } else { round_due_time(partition, due_ms, clock_ms) };
         let note = note_key(partition, due_ms, at);
         let new = due_ms > 0 || overlay.get(Space::Meta, &note)?.is_none();
         let state = self.state(overlay, partition)?;
@@ -304,6 +306,39 @@ impl Replica {
             }
         }
         Ok(collected)
+    }
+
+    /// Returns the rows that the next step from `position` is going to read, so that the host can load them first.
+    pub(crate) fn collection_extents(
+        &self,
+        overlay: &Overlay,
+        partition: Partition,
+        cut: &GcBounds,
+        position: &Position,
+    ) -> Result<Vec<Extent>, StoreError> {
+        let rows_of = |key: &Key, after: Option<&Vec<u8>>, rows_max| {
+            let prefix = key_prefix(partition, key);
+            Extent::range(
+                Space::Rows,
+                after.cloned().unwrap_or_else(|| prefix.to_vec()),
+                upper_bound(&prefix),
+                rows_max,
+            )
+        };
+        if let Some((key, after)) = position.closing.as_ref().map(Closing::place) {
+            return Ok(vec![rows_of(key, after, STEP_MAX + 1)]);
+        } else if position.markers.is_some() || position.notes_done {
+            return Ok(Vec::new());
+        }
+        let mut extents = Vec::new();
+        for (note, _) in self.notes(overlay, partition, cut, position)? {
+            let Some((at, (_, _, key, _))) = note_parts(&note).and_then(|(_, at)| Some((at, parse_row_key(at)?)))
+            else {
+                continue;
+            };
+            extents.extend([Extent::row(at.to_vec()), rows_of(&key, None, FIRST_ROWS)]);
+        }
+        Ok(extents)
     }
 
     fn reschedule_note(
@@ -582,10 +617,12 @@ fn reset_mark(row: &Row) -> Option<u64> {
 }
 
 /// Rounds the due time of a GC index entry up, more coarsely the further away it is, so that a key whose expiry moves
-/// with every write leaves few index entries.
-fn round_due_time(due_ms: u64, clock_ms: u64) -> u64 {
+/// with every write leaves few index entries. Each partition has its own offset, or hours of expiries would fall due at once.
+fn round_due_time(partition: Partition, due_ms: u64, clock_ms: u64) -> u64 {
     let step = (due_ms.saturating_sub(clock_ms) / 8).max(1_000).next_power_of_two();
-    due_ms.saturating_add(step) / step * step
+    // Reversed bits spread any number of partitions evenly.
+    let offset = ((u128::from(step) * u128::from(partition.0.reverse_bits())) >> u16::BITS) as u64;
+    (due_ms.saturating_add(step - offset) / step * step).saturating_add(offset)
 }
 
 pub(super) fn note_key(partition: Partition, due_ms: u64, at: &[u8]) -> Vec<u8> {
@@ -747,10 +784,20 @@ mod tests {
     }
 
     #[test]
+    fn the_partitions_fall_due_at_different_times() {
+        const DAY_MS: u64 = 86_400_000;
+        let times: BTreeSet<u64> = (0..1_024).map(|number| round_due_time(Partition(number), DAY_MS, 0)).collect();
+        assert_eq!(times.len(), 1_024);
+        assert!(times.iter().all(|due_ms| (DAY_MS + 1..=DAY_MS + DAY_MS / 4).contains(due_ms)));
+    }
+
+    #[test]
     fn sliding_expiry_leaves_few_index_notes() {
         for ttl_ms in [2_000, 60_000, 3_600_000] {
-            let mut notes: Vec<u64> =
-                (0..ttl_ms).step_by(100).map(|clock_ms| round_due_time(clock_ms + ttl_ms, clock_ms)).collect();
+            let mut notes: Vec<u64> = (0..ttl_ms)
+                .step_by(100)
+                .map(|clock_ms| round_due_time(Partition(5), clock_ms + ttl_ms, clock_ms))
+                .collect();
             assert!(notes.iter().enumerate().all(|(at, due_ms)| *due_ms > at as u64 * 100 + ttl_ms));
             notes.dedup();
             assert!(notes.len() <= 17, "{} notes for {ttl_ms} ms", notes.len());
