@@ -186,6 +186,7 @@ pub struct Server {
     pub(super) broker: Arc<Broker>,
     /// Each blocking command holds a permit per key.
     pub(super) awaited_keys: Arc<Semaphore>,
+    pub(super) shared_reads: super::blocking::SharedReads,
     /// Each pop holds a permit until its elements have been delivered or put back.
     pub(super) pops: Arc<Semaphore>,
     /// Each flush holds a permit until its reply.
@@ -228,6 +229,7 @@ impl Server {
             scripts: Scripts::new(settings.units, memory),
             broker: Arc::default(),
             awaited_keys: Arc::new(Semaphore::new(AWAITED_KEYS_MAX as usize)),
+            shared_reads: Default::default(),
             pops: Arc::new(Semaphore::new(POPS_MAX as usize)),
             flushes: Arc::new(Semaphore::new(FLUSHES_MAX)),
             key_counters: Default::default(),

@@ -5,14 +5,16 @@ use std::sync::atomic::Ordering;
 use futures_util::future::join_all;
 
 use super::waiter::{Attempt, Waiter};
+use crate::api::backend::Backend;
 use crate::api::resp::execute::keep_weaker;
 use crate::api::resp::keys::paged_read;
 use crate::api::resp::limits::budget::Budget;
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{Applied, Code, ErrorReply};
+use crate::api::resp::sender::policies_of;
 use crate::api::resp::stream::read::{self, BlockingRead, Found, Start};
 use crate::api::resp::unit::outside_unit;
-use crate::data::op::{Key, Op, Reply, Response};
+use crate::data::op::{Key, Op, Reply, Request, Response};
 use crate::data::path::key_hash;
 use crate::data::stream::Head;
 use crate::host::locks::lock_anyway as lock;
@@ -96,6 +98,34 @@ impl Waiter {
         })
     }
 
+    /// Runs one operation. The readers that have slept share their fetches.
+    fn read_stream<'a, B: Backend>(
+        &self,
+        backend: &'a B,
+        request: Request,
+        budget: &'a Budget,
+    ) -> impl Future<Output = Response> + use<'a, B> {
+        let (server, node, began, own) =
+            (self.server.clone(), self.node.clone(), self.first_turn, self.sender.guarantees.own);
+        // A policy's maximum age would be reported only to the reader that has fetched.
+        let may_share = self.has_waited
+            && request.op.is_read()
+            && !self.needs_proofs()
+            && policies_of(&self.sender.backend, std::slice::from_ref(&request.key)).is_empty();
+        async move {
+            let fetch = || async {
+                node.wakeups().polls.fetch_add(1, Ordering::Relaxed);
+                (paged_read::submit(backend, request.clone(), budget).await, !budget.is_spent())
+            };
+            if !may_share {
+                return fetch().await.0;
+            }
+            let (response, is_shared) = server.shared_reads.read((request.clone(), own), began, fetch).await;
+            response.result.iter().filter(|_| is_shared).for_each(|reply| budget.take_reply(reply));
+            response
+        }
+    }
+
     /// Runs operations on the keys with the given indexes, until the budget is spent or the client's time is up.
     async fn read_streams(
         &mut self,
@@ -105,11 +135,10 @@ impl Waiter {
     ) -> Vec<(usize, Result<Reply, ErrorReply>)> {
         let (backend, mut results, mut weakest) = (outside_unit(self.sender.clone(), &self.server), Vec::new(), None);
         for chunk in ops.chunks(READS_AT_ONCE) {
-            self.node.wakeups().polls.fetch_add(chunk.len() as u64, Ordering::Relaxed);
-            let mut reads = Vec::with_capacity(chunk.len());
-            for (at, op) in chunk {
-                reads.push(paged_read::submit(&backend, self.request(&keys[*at], op.clone()), budget));
-            }
+            let reads: Vec<_> = chunk
+                .iter()
+                .map(|(at, op)| self.read_stream(&backend, self.request(&keys[*at], op.clone()), budget))
+                .collect();
             let responses = join_all(reads).await;
             let has_failed = responses.iter().any(|response| response.result.is_err());
             let mut findings = std::mem::take(&mut *lock(&self.sender.findings));

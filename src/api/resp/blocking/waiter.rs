@@ -10,6 +10,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::awaited_keys::AwaitedKeys;
+use super::shared_reads::Turn;
 use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::client_state::Session;
 use crate::api::resp::context::{AWAITED_KEYS_MAX, Server};
@@ -75,6 +76,7 @@ pub(in crate::api::resp) struct Waiter {
     delivered: oneshot::Receiver<()>,
     unblocked: oneshot::Receiver<Answer>,
     began_us: u64,
+    pub(super) first_turn: Turn,
     /// True once the command has slept. As in Redis, a key of another type then counts as empty.
     pub(super) has_waited: bool,
     shares_reads: bool,
@@ -121,6 +123,7 @@ impl Waiter {
             resolved,
             keys: sources.iter().map(|bytes| Key { namespace, bytes: bytes.clone() }).collect(),
             timeout,
+            first_turn: server.shared_reads.next_turn(),
             server,
             delivered,
             began_us: clock::mono_us(),
@@ -187,10 +190,15 @@ impl Waiter {
 
     /// Returns true if the command may rely on another waiter's read of a key, and that waiter on its own.
     fn may_share_reads(&self) -> bool {
-        let Guarantees { session, max_age_ms, own, .. } = &self.sender.guarantees;
-        let is_ordinary = self.resolved.terms.consistency == Consistency::default()
-            && !(own.names_replicas() && self.node.has_level_policies());
-        is_ordinary && session.is_none() && max_age_ms.is_none() && !self.is_serial()
+        self.resolved.terms.consistency == Consistency::default()
+            && !(self.sender.guarantees.own.names_replicas() && self.node.has_level_policies())
+            && !self.needs_proofs()
+    }
+
+    /// Returns true if each read must prove something for this command alone.
+    pub(super) fn needs_proofs(&self) -> bool {
+        let Guarantees { session, max_age_ms, .. } = &self.sender.guarantees;
+        session.is_some() || max_age_ms.is_some() || self.is_serial()
     }
 
     fn returns_token(&self) -> bool {
