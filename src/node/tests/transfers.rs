@@ -4,18 +4,20 @@ use super::{Cluster, Envelope, Event, put};
 use crate::node::event::News;
 use crate::wire::message::{Body, Role};
 
-/// Holds the messages that `holds` selects for 20 s, and returns their number. Each link reports progress if `is_busy`.
-fn sent_in_20_s(mut cluster: Cluster, holds: fn(&Envelope) -> bool, is_busy: bool) -> usize {
+/// Holds the messages that `holds` selects, and returns the number of their repetitions in 20 s. Each link reports progress if `is_busy`.
+fn repetitions(mut cluster: Cluster, holds: fn(&Envelope) -> bool, is_busy: bool) -> usize {
     cluster.holds = holds;
     cluster.isolate(None);
     let ids: Vec<_> = cluster.nodes.iter().map(|(id, ..)| *id).collect();
+    let before = cluster.in_flight.len();
+    assert!(before > 0, "no transfer has begun");
     for _ in 0..20 {
-        cluster.wait(1);
         for node in (0..ids.len()).filter(|_| is_busy) {
             ids.iter().for_each(|peer| cluster.deliver(node, Event::News(News::Transferring(*peer))));
         }
+        cluster.wait(1);
     }
-    cluster.in_flight.len()
+    cluster.in_flight.len() - before
 }
 
 fn with_missed_write(size: usize) -> Cluster {
@@ -28,14 +30,14 @@ fn with_missed_write(size: usize) -> Cluster {
 #[test]
 fn a_log_page_is_sent_again_only_on_an_idle_link() {
     let is_page = |envelope: &Envelope| matches!(envelope.body(), Some(Body::PullReply { .. }));
-    let [busy, idle] = [true, false].map(|is_busy| sent_in_20_s(with_missed_write(3), is_page, is_busy));
-    assert!(busy == 1 && idle > 2, "{busy}, {idle}");
+    let [busy, idle] = [true, false].map(|is_busy| repetitions(with_missed_write(3), is_page, is_busy));
+    assert!(busy == 0 && idle > 2, "{busy}, {idle}");
 }
 
 #[test]
 fn a_hint_is_sent_again_only_on_an_idle_link() {
     let is_hint =
         |envelope: &Envelope| matches!(envelope.body(), Some(Body::Replicate { role: Role::OwnerOfHint, .. }));
-    let [busy, idle] = [true, false].map(|is_busy| sent_in_20_s(with_missed_write(4), is_hint, is_busy));
-    assert!(busy == 1 && idle > 2, "{busy}, {idle}");
+    let [busy, idle] = [true, false].map(|is_busy| repetitions(with_missed_write(4), is_hint, is_busy));
+    assert!(busy == 0 && idle > 2, "{busy}, {idle}");
 }
