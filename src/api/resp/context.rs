@@ -24,6 +24,7 @@ use super::protocol::parser;
 use super::pubsub::Broker;
 use super::recovery::POPS_MAX;
 use super::scripts::Scripts;
+use crate::api::resp::stream::shared_reads::SharedReads;
 use crate::data::consistency::Consistency;
 use crate::data::decimal::Decimal;
 use crate::host::access::Access;
@@ -186,7 +187,7 @@ pub struct Server {
     pub(super) broker: Arc<Broker>,
     /// Each blocking command holds a permit per key.
     pub(super) awaited_keys: Arc<Semaphore>,
-    pub(super) shared_reads: super::blocking::SharedReads,
+    pub(super) shared_reads: SharedReads,
     /// Each pop holds a permit until its elements have been delivered or put back.
     pub(super) pops: Arc<Semaphore>,
     /// Each flush holds a permit until its reply.

@@ -7,10 +7,8 @@
 //! connection confirms that it has written the reply or the waiter puts the elements back (see `recovery`).
 
 mod awaited_keys;
-mod shared_reads;
 mod streams;
 mod waiter;
 
 pub(super) use awaited_keys::AwaitedKeys;
-pub(super) use shared_reads::SharedReads;
 pub(super) use waiter::Waiter;

@@ -10,7 +10,6 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::awaited_keys::AwaitedKeys;
-use super::shared_reads::Turn;
 use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::client_state::Session;
 use crate::api::resp::context::{AWAITED_KEYS_MAX, Server};
@@ -23,6 +22,7 @@ use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{Answer, Applied, Code, ErrorReply, Outcome};
 use crate::api::resp::recovery::{OpenPop, RETRY_PAUSE};
 use crate::api::resp::sender::{Sender, policies_of};
+use crate::api::resp::stream::shared_reads::Turn;
 use crate::api::resp::task::Awaited;
 use crate::api::resp::unit::guarantees_of;
 use crate::api::resp::unit::transaction::{Dispatched, single};

@@ -19,7 +19,7 @@ const FETCHES_PER_KEY_MAX: usize = 16;
 
 /// A position in the order in which a node's fetches begin.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Turn(u64);
+pub(in crate::api::resp) struct Turn(u64);
 
 struct Fetch {
     read: (Request, Choices),
@@ -54,13 +54,13 @@ impl Drop for Listed<'_> {
 
 impl SharedReads {
     /// Returns the turn of the next fetch.
-    pub(super) fn next_turn(&self) -> Turn {
+    pub(in crate::api::resp) fn next_turn(&self) -> Turn {
         lock(&self.0).next
     }
 
     /// Returns the response to `read` for a command that began at the turn `began`, and true if another reader has fetched it.
     /// `fetch` returns a response, and true if that is whole.
-    pub(super) async fn read<F: Future<Output = (Response, bool)>>(
+    pub(in crate::api::resp) async fn read<F: Future<Output = (Response, bool)>>(
         &self,
         read: (Request, Choices),
         began: Turn,
