@@ -57,6 +57,7 @@ pub use crate::admin::{CliError, EXIT_ABSENT, EXIT_DONE, EXIT_FAILED, EXIT_UNKNO
 #[doc(hidden)]
 pub use aliases::*;
 use args::backup::{BackupExport, BackupVerb, DevRestore};
+use args::faults::LimitVerb;
 use args::layout::ClusterVerb;
 use args::lists::ListVerb;
 use args::sorted_sets::SortedVerb;
@@ -101,6 +102,9 @@ pub fn main() -> ExitCode {
         Some(("status", args)) => {
             let except: Vec<String> = args.get_many::<String>("except").into_iter().flatten().cloned().collect();
             wait(status::run_as_given(parsed(args), args.get_one("wait").copied(), &except))
+        }
+        Some(("faults", args)) if args.subcommand_name().is_some_and(LimitVerb::has_subcommand) => {
+            wait(faults::run_limit(parsed(args)))
         }
         Some(("keys", args)) => wait(key_list::run(parsed(args), database())),
         Some(("changes", args)) => wait(changes::run(parsed(args), database())),

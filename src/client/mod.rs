@@ -87,6 +87,7 @@ use crate::data::types::Type;
 use crate::net::entropy;
 use crate::net::tls::PeerIdentity;
 use crate::ring::layout::{Layout, Member};
+use crate::wire::carriers::fault::explain_refusal;
 use crate::wire::client::{ClientMessage, ServerMessage};
 use crate::wire::fault::{FaultOrder, FaultStatus};
 pub use crate::wire::feed::Changes;
@@ -664,7 +665,7 @@ impl Client {
         let build_message = |ticket| ClientMessage::Fault { ticket, order: order.clone() };
         match self.calls.ask_node(node, build_message, tries, self.settings.timeout).await? {
             ServerMessage::Fault { status: Ok(status), .. } => Ok(*status),
-            ServerMessage::Fault { status: Err(error), .. } => Err(refused(error)),
+            ServerMessage::Fault { status: Err(error), .. } => Err(refused(explain_refusal(&order, error))),
             other => Err(unexpected("a fault status", &other)),
         }
     }

@@ -107,8 +107,8 @@ use crate::ring::lanes::LaneMap;
 use crate::ring::layout::Layout;
 use crate::storage::wipe::{self, Wiped};
 use crate::storage::{
-    Batch, CompactionPacer, DamageMarker, DataFolder, FailStop, FolderError, SharedStorage, Space, Start, Storage,
-    StoreError,
+    Batch, CompactionPacer, DamageMarker, DataFolder, DiskControl, FailStop, FolderError, SharedStorage, SlowDisk,
+    Space, Start, Storage, StoreError,
 };
 use crate::wire::validity::Validity;
 
@@ -216,6 +216,11 @@ impl Host {
         let (store_bytes, pacer) = (memory_shares(config).store_bytes, scheduler.compaction_pacer());
         let engine =
             open_paced_store(&folder.store_path(), store_bytes, config.thread_count(), spare_files(config), pacer)?;
+        let disk = config.allow_faults.then(Arc::<DiskControl>::default);
+        let engine = match &disk {
+            Some(disk) => SlowDisk::wrap(engine, disk.clone()),
+            None => engine,
+        };
         let store = Arc::new(FailStop::new(engine).recording_damage(DamageMarker::new(&folder.store_path())));
         let is_founder = FounderMark::renew(&*store, start.starts, store.get(Space::Meta, STORE_ID_KEY)?.is_none())?;
         let store_id = store_id(&*store)?;
@@ -257,7 +262,7 @@ impl Host {
             name: config.name.clone(),
             store: store.clone(),
             peers: peers.clone(),
-            faults: control.map(|control| Faults::start(config, control, peers.clone())),
+            faults: control.map(|control| Faults::start_with(config, control, disk, peers.clone())),
             traffic,
             unsynced: AtomicBool::new(false),
             disk: DiskUsage::default(),

@@ -30,6 +30,9 @@ const DELAYED_MAX: usize = 4096;
 /// A link with limited bandwidth drops a packet that would wait longer than this for its turn.
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(100);
 
+/// The resolution of the runtime's timer.
+const TIMER_TICK: Duration = Duration::from_millis(1);
+
 const PPM: u64 = 1_000_000;
 
 /// The faults injected into packets to and from one address. Rates are in parts per million, times in microseconds.
@@ -52,6 +55,7 @@ pub struct Rule {
 pub struct FaultControl {
     active: AtomicBool,
     rules: RwLock<Rules>,
+    has_limits: AtomicBool,
     links: Mutex<LimitedLinks>,
     random_state: AtomicU64,
     delayed_now: AtomicUsize,
@@ -71,21 +75,42 @@ struct Rules {
 /// The links with limited bandwidth.
 #[derive(Debug, Default)]
 struct LimitedLinks {
-    /// The rate of each link, or 0 for no limit.
+    /// The rate of the links between zones, or 0 for no limit.
+    zone_bytes_per_s: u64,
+    by_peer: BTreeMap<SocketAddr, LimitedLink>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct LimitedLink {
     bytes_per_s: u64,
-    /// The time at which each link will have transmitted its queue.
-    idle_at: BTreeMap<SocketAddr, Instant>,
+    /// The time at which the link will have transmitted its queue.
+    idle_at: Instant,
+    /// The number of the link's packets that wait for their send time.
+    waiting: usize,
 }
 
 impl LimitedLinks {
     /// Queues a packet, and returns the time at which its last byte leaves. Returns `None` if the queue is full.
     fn transmit(&mut self, peer: SocketAddr, bytes: usize, now: Instant) -> Option<Instant> {
-        let Some(idle_at) = self.idle_at.get_mut(&peer).filter(|_| self.bytes_per_s > 0) else { return Some(now) };
-        if *idle_at > now + QUEUE_TIME_MAX {
+        let Some(link) = self.by_peer.get_mut(&peer) else { return Some(now) };
+        if link.idle_at > now + QUEUE_TIME_MAX {
             return None;
         }
-        *idle_at = now.max(*idle_at) + Duration::from_nanos(bytes as u64 * 1_000_000_000 / self.bytes_per_s);
-        Some(*idle_at)
+        link.idle_at = now.max(link.idle_at) + Duration::from_nanos(bytes as u64 * 1_000_000_000 / link.bytes_per_s);
+        Some(link.idle_at)
+    }
+
+    /// Returns true if a packet that leaves at `due` may be sent now: the timer cannot wait so briefly, and the packet
+    /// overtakes no other.
+    fn may_skip_timer(&self, peer: SocketAddr, due: Instant, now: Instant) -> bool {
+        due <= now + TIMER_TICK && self.by_peer.get(&peer).is_none_or(|link| link.waiting == 0)
+    }
+
+    fn count_waiting(&mut self, peer: SocketAddr, change: isize) {
+        if let Some(link) = self.by_peer.get_mut(&peer) {
+            // A packet may have been delayed before its link was limited.
+            link.waiting = link.waiting.saturating_add_signed(change);
+        }
     }
 }
 
@@ -96,6 +121,7 @@ impl FaultControl {
         Arc::new(Self {
             active: AtomicBool::new(false),
             rules: RwLock::default(),
+            has_limits: AtomicBool::new(false),
             links: Mutex::default(),
             random_state: AtomicU64::new(seed),
             delayed_now: AtomicUsize::new(0),
@@ -132,16 +158,31 @@ impl FaultControl {
         self.change(|rules| rules.peers = peers);
     }
 
-    /// Sets the rate of the links that [`limit_links`](Self::limit_links) names. 0 means no limit.
+    /// Sets the rate of the distant links that [`limit_links`](Self::limit_links) names. 0 means no limit.
     pub(crate) fn set_bandwidth(&self, bytes_per_s: u64) {
-        self.links().bytes_per_s = bytes_per_s;
+        self.links().zone_bytes_per_s = bytes_per_s;
     }
 
-    /// Limits the bandwidth of the delayed packets to these peers, and to no others.
-    pub(crate) fn limit_links(&self, peers: impl Iterator<Item = SocketAddr>) {
+    /// Limits the bandwidth to the `distant` peers, and to the peers in `rates`, which have their own bytes per second. The
+    /// lower rate applies to a peer that is in both. All other links have no limit.
+    pub(crate) fn limit_links(
+        &self,
+        distant: impl Iterator<Item = SocketAddr>,
+        rates: impl Iterator<Item = (SocketAddr, u64)>,
+    ) {
         let (mut links, now) = (self.links(), entropy::instant());
-        let link = |peer| (peer, links.idle_at.get(&peer).copied().unwrap_or(now));
-        links.idle_at = peers.map(canonical).map(link).collect_tree();
+        let (before, zone_rate) = (std::mem::take(&mut links.by_peer), links.zone_bytes_per_s);
+        for (peer, bytes_per_s) in distant.map(|peer| (peer, zone_rate)).chain(rates).filter(|(_, rate)| *rate > 0) {
+            let peer = canonical(peer);
+            let (idle_at, waiting) = before.get(&peer).map_or((now, 0), |link| (link.idle_at, link.waiting));
+            let link = links.by_peer.entry(peer).or_insert(LimitedLink { bytes_per_s, idle_at, waiting });
+            link.bytes_per_s = link.bytes_per_s.min(bytes_per_s);
+        }
+        self.has_limits.store(!links.by_peer.is_empty(), Ordering::Relaxed);
+    }
+
+    fn is_limited(&self, peer: SocketAddr) -> bool {
+        self.has_limits.load(Ordering::Relaxed) && self.links().by_peer.contains_key(&canonical(peer))
     }
 
     fn links(&self) -> std::sync::MutexGuard<'_, LimitedLinks> {
@@ -220,7 +261,14 @@ impl FaultSocket {
     }
 
     fn send_one(&self, rule: Rule, packet: &Transmit) -> io::Result<()> {
-        if rule.delay_us == 0 && rule.jitter_us == 0 {
+        let (peer, now) = (canonical(packet.destination), entropy::instant());
+        let mut links = self.control.links();
+        let Some(transmitted) = links.transmit(peer, packet.contents.len(), now) else {
+            add(&self.control.overflowed);
+            return Ok(());
+        };
+        if rule.delay_us == 0 && rule.jitter_us == 0 && links.may_skip_timer(peer, transmitted, now) {
+            drop(links);
             return match self.inner.try_send(packet) {
                 // `WouldBlock` after part of a batch would make quinn resend the whole batch, so count a full buffer as
                 // loss.
@@ -231,16 +279,13 @@ impl FaultSocket {
                 other => other,
             };
         }
-        let (peer, bytes) = (canonical(packet.destination), packet.contents.len());
-        let Some(transmitted) = self.control.links().transmit(peer, bytes, entropy::instant()) else {
-            add(&self.control.overflowed);
-            return Ok(());
-        };
         if self.control.delayed_now.fetch_add(1, Ordering::Relaxed) >= DELAYED_MAX {
             self.control.delayed_now.fetch_sub(1, Ordering::Relaxed);
             add(&self.control.overflowed);
             return Ok(());
         }
+        links.count_waiting(peer, 1);
+        drop(links);
         let number = self.control.delayed.fetch_add(1, Ordering::Relaxed);
         let jitter_us = self.control.next_random() % (u64::from(rule.jitter_us) + 1);
         let delay = Duration::from_micros(u64::from(rule.delay_us) + jitter_us);
@@ -286,6 +331,7 @@ async fn send_delayed(
                         add(&control.overflowed);
                     }
                     control.delayed_now.fetch_sub(1, Ordering::Relaxed);
+                    control.links().count_waiting(canonical(late.destination), -1);
                 }
             }
         }
@@ -298,11 +344,12 @@ impl AsyncUdpSocket for FaultSocket {
     }
 
     fn try_send(&self, transmit: &Transmit) -> io::Result<()> {
-        if !self.control.active() {
+        let is_limited = self.control.is_limited(transmit.destination);
+        if !self.control.active() && !is_limited {
             return self.inner.try_send(transmit);
         }
         let rule = self.control.rule(transmit.destination);
-        if rule == Rule::default() {
+        if rule == Rule::default() && !is_limited {
             return self.inner.try_send(transmit);
         }
         let segment = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
@@ -386,10 +433,34 @@ mod tests {
     fn a_limited_link_spaces_its_packets_and_drops_those_beyond_its_queue() {
         let [distant, near] = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let now = entropy::instant();
-        let mut links = LimitedLinks { bytes_per_s: 25_000, idle_at: [(distant, now)].into() };
+        let link = LimitedLink { bytes_per_s: 25_000, idle_at: now, waiting: 0 };
+        let mut links = LimitedLinks { zone_bytes_per_s: 0, by_peer: [(distant, link)].into() };
         let mut wait_ms = |peer, at| links.transmit(peer, 1_000, at).map(|left| (left - at).as_millis());
         assert_eq!([distant; 4].map(|peer| wait_ms(peer, now)), [Some(40), Some(80), Some(120), None]);
         assert_eq!(wait_ms(near, now), Some(0));
         assert_eq!(wait_ms(distant, now + Duration::from_secs(9)), Some(40), "an idle link saves no credit");
+    }
+
+    #[test]
+    fn each_link_has_the_lower_of_its_own_rate_and_that_between_zones() {
+        let peers = [1, 2, 3, 4].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        let control = FaultControl::new(0);
+        control.set_bandwidth(50);
+        control.limit_links(peers[..2].iter().copied(), [(peers[0], 10), (peers[1], 90), (peers[2], 90)].into_iter());
+        let rate = |peer| control.links().by_peer.get(&peer).map(|link| link.bytes_per_s);
+        assert_eq!(peers.map(rate), [Some(10), Some(50), Some(90), None]);
+        control.limit_links(std::iter::empty(), std::iter::empty());
+        assert!(!control.is_limited(peers[0]));
+    }
+
+    #[test]
+    fn a_packet_skips_the_timer_only_on_an_almost_idle_link() {
+        let (peer, now) = (SocketAddr::from(([127, 0, 0, 1], 1)), entropy::instant());
+        let link = LimitedLink { bytes_per_s: 1, idle_at: now, waiting: 0 };
+        let mut links = LimitedLinks { zone_bytes_per_s: 0, by_peer: [(peer, link)].into() };
+        assert!(links.may_skip_timer(peer, now + TIMER_TICK, now));
+        assert!(!links.may_skip_timer(peer, now + TIMER_TICK * 2, now));
+        links.count_waiting(peer, 1);
+        assert!(!links.may_skip_timer(peer, now, now), "it would overtake the waiting packet");
     }
 }

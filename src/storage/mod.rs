@@ -18,6 +18,7 @@
 //! - `sparse_cache`: spares RocksDB scans the tombstones of deleted rows and index entries.
 //! - `torn_log`: repairs RocksDB's write-ahead logs before they are replayed.
 //! - `folder`: the data directory's owner, its lock and the clean-shutdown marker.
+//! - `slow_disk`: delays reads and writes for fault injection.
 //! - `wipe`: simulates disk loss for fault injection.
 //!
 //! This layer knows only bytes and their order. `node` decides how keys are built, how rows merge and when they can be
@@ -35,6 +36,7 @@ mod memory;
 mod overlay;
 #[cfg(feature = "rocks")]
 mod rocks;
+mod slow_disk;
 #[cfg(feature = "rocks")]
 mod sparse_cache;
 #[cfg(feature = "rocks")]
@@ -64,6 +66,7 @@ pub use overlay::Overlay;
 pub(crate) use rocks::snapshot::ReadOnlyStore;
 #[cfg(feature = "rocks")]
 pub use rocks::{RocksOptions, RocksStore};
+pub(crate) use slow_disk::{DiskControl, SlowDisk};
 
 /// The first byte of the keys in [`Space::Meta`] that requests scan like rows. Their partition's number follows it.
 pub(crate) const INDEX_TAG: u8 = b'z';

@@ -7,6 +7,8 @@
 // The client API exposes these types.
 #![warn(missing_docs)]
 
+use std::ops::RangeInclusive;
+
 use serde::{Deserialize, Serialize};
 
 use crate::data::id::NodeId;
@@ -21,6 +23,10 @@ pub const CLOCK_MAX_MS: i64 = 24 * 3_600_000;
 pub const DELAY_MAX_US: u32 = 10_000_000;
 /// A probability of 1, in parts per million.
 pub const PPM_MAX: u32 = 1_000_000;
+/// The rates to which a link can be limited.
+pub(crate) const BANDWIDTH_BITS_PER_S: RangeInclusive<u64> = 100_000..=100_000_000_000;
+/// The largest delay of a disk read, and of a commit or sync, that can be injected.
+pub(crate) const DISK_DELAY_MAX_US: u32 = 1_000_000;
 
 /// An order to inject or heal a fault at one node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -34,7 +40,7 @@ pub enum FaultOrder {
         /// The duration of the faults in milliseconds, or `None` to last until healed.
         for_ms: Option<u64>,
     },
-    /// Ends all network faults and removes the clock offset.
+    /// Ends all network faults and a slow disk, and removes the clock offset.
     Heal,
     /// Ends this node's network faults for some peers.
     HealPeers {
@@ -91,7 +97,8 @@ pub enum NetworkFault {
 /// The injected faults that are active at a node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct FaultStatus {
-    /// The active network faults.
+    /// The active network faults. A loss above [`PPM_MAX`] stands for a fault from [`FaultOrder::bandwidth`] or
+    /// [`FaultOrder::slow_disk`].
     pub network: Vec<PeerFault>,
     /// The wall clock offset, if there is one.
     pub clock: Option<ClockFault>,
@@ -111,6 +118,32 @@ pub struct PeerFault {
     /// The fault applied to the packets to or from the peer.
     pub fault: NetworkFault,
     /// The remaining time in milliseconds, or `None` if the fault lasts until healed.
+    pub left_ms: Option<u64>,
+}
+
+/// An active limit on the rate at which a node sends to one peer.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub(crate) struct BandwidthFault {
+    /// The peer's name.
+    pub name: String,
+    pub bits_per_s: u64,
+    pub left_ms: Option<u64>,
+}
+
+/// The delays of a slow disk.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize)]
+pub(crate) struct DiskDelays {
+    /// The delay of each read that misses the store's cache.
+    pub read_us: u32,
+    /// The delay of each commit and sync.
+    pub write_us: u32,
+}
+
+/// An active slow disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+pub(crate) struct DiskFault {
+    #[serde(flatten)]
+    pub delays: DiskDelays,
     pub left_ms: Option<u64>,
 }
 

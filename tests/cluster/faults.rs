@@ -152,6 +152,48 @@ fn clock_pause_kill_and_wipe_faults_take_effect() {
 }
 
 #[test]
+fn bandwidth_and_slow_disk_delay_writes_until_they_end() {
+    run_test(LONGEST, async {
+        let cluster = Cluster::start_with_faults(2).await;
+        let client = cluster.client().await.within(WAIT_MAX);
+        cluster.until_all_see_each_other().await;
+        // With two nodes, a quorum needs both. Only lower bounds on times hold on a busy machine.
+        let time_of_write = async |bytes: u64| {
+            let value: Vec<u8> = (0..bytes).map(|at| tidewater::data::id::mix64(at) as u8).collect();
+            let began = Instant::now();
+            client.set(format!("key:{bytes}"), value).await.expect("both nodes are up");
+            began.elapsed()
+        };
+
+        told(&cluster.run("faults bandwidth n1 n2 4Mbit").await.expect(0).out, &["bandwidth 4 Mbit/s, n1 | n2"]);
+        let took = time_of_write(250_000).await;
+        assert!(took >= Duration::from_millis(450), "2 Mbit took {took:?}");
+        assert_eq!(shown(&cluster, 2).await["bandwidth"][0]["bits_per_s"], 4_000_000);
+
+        cluster.run("faults slow-disk n1,n2 --read 1ms --write 200ms").await.expect(0);
+        let took = time_of_write(1).await;
+        assert!(took >= Duration::from_millis(200), "a commit took {took:?}");
+        told(
+            &cluster.run("faults show").await.expect(0).out,
+            &["sends to n2 at up to 4 Mbit/s (until it is healed)", "has a slow disk, 1.0 ms per read and 200"],
+        );
+
+        cluster.run("faults heal").await.expect(0);
+        let is_healed = async || {
+            let faults = shown(&cluster, 1).await;
+            faults["bandwidth"] == Value::Array(Vec::new()) && faults["slow_disk"].is_null()
+        };
+        assert!(is_healed().await);
+        cluster.run("faults bandwidth n1 n2 1Gbit --for 300ms").await.expect(0);
+        cluster.run("faults slow-disk n1 --read 1ms --for 300ms").await.expect(0);
+        until("both faults have expired", WAIT_MAX, is_healed).await;
+
+        cluster.run("faults bandwidth n1 n2 fast").await.fails(2, &["100kbit to 100Gbit"]);
+        cluster.run("faults slow-disk n9 --read 1ms").await.fails(2, &["the layout has no node 'n9'"]);
+    });
+}
+
+#[test]
 fn faults_are_rejected_unless_enabled() {
     run_test(LONGEST, async {
         let cluster = Cluster::start(2).await;
@@ -162,6 +204,8 @@ fn faults_are_rejected_unless_enabled() {
             "faults pause n1 --for 1s",
             "faults clock n1 -1h",
             "faults cut n1 n2",
+            "faults bandwidth n1 n2 1Mbit",
+            "faults slow-disk n1 --read 1ms",
             "faults heal n1",
         ] {
             let refused = cluster.run(line).await.expect(1);

@@ -44,8 +44,13 @@ pub(super) fn status_json(status: &NodeStatus) -> Value {
     for (at, peer) in status.peers.iter().enumerate() {
         page["peers"][at]["node"] = peer.node.to_string().into();
     }
-    for (at, error) in status.faults.iter().flat_map(|faults| &faults.network).enumerate() {
-        page["faults"]["network"][at]["peer"] = error.peer.to_string().into();
+    if let Some(faults) = &status.faults {
+        page["faults"]["network"] = serde_json::json!(faults.packet_faults().collect::<Vec<_>>());
+        for (at, fault) in faults.packet_faults().enumerate() {
+            page["faults"]["network"][at]["peer"] = fault.peer.to_string().into();
+        }
+        page["faults"]["bandwidth"] = serde_json::json!(faults.bandwidths());
+        page["faults"]["slow_disk"] = serde_json::json!(faults.slow_disk());
     }
     page
 }

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 
 use super::{ConnectArgs, duration};
-use crate::wire::fault::{CLOCK_MAX_MS, DELAY_MAX_US, FAULT_MAX_MS, PAUSE_MAX_MS};
+use crate::wire::fault::{
+    BANDWIDTH_BITS_PER_S, CLOCK_MAX_MS, DELAY_MAX_US, DISK_DELAY_MAX_US, FAULT_MAX_MS, PAUSE_MAX_MS,
+};
 
 /// `tidewater faults`
 #[derive(Args, Clone, Debug)]
@@ -15,6 +17,8 @@ Examples:
   tidewater faults cut n1 n2 --one-way              drop packets from n1 to n2, but not from n2 to n1
   tidewater faults delay n1 n2,n3 20ms --jitter 5ms
   tidewater faults loss n1 n2,n3 5%
+  tidewater faults bandwidth n1 n2,n3 100Mbit
+  tidewater faults slow-disk n1 --read 1ms --write 5ms
   tidewater faults pause n1 --for 10s
   tidewater faults wipe n1 && tidewater dev --restart 1
   tidewater faults clock n1 +1h
@@ -73,6 +77,55 @@ impl FaultsVerb {
             Self::Show(args) => &args.connect,
         }
     }
+}
+
+// The subcommands that the released `FaultsVerb` cannot gain. A doc comment would replace the help text of `faults`.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum LimitVerb {
+    /// Limit the rate of the links between two groups of nodes
+    Bandwidth(BandwidthArgs),
+    /// Delay the reads that miss the store's cache, and commits and syncs
+    SlowDisk(SlowDiskArgs),
+}
+
+impl LimitVerb {
+    pub(crate) fn connect(&self) -> &ConnectArgs {
+        match self {
+            Self::Bandwidth(args) => &args.sides.connect,
+            Self::SlowDisk(args) => &args.nodes.connect,
+        }
+    }
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct BandwidthArgs {
+    /// First group: comma-separated node names or IDs
+    #[arg(value_name = "NODES", value_parser = nodes)]
+    pub left: Nodes,
+    /// Second group
+    #[arg(value_name = "PEERS", value_parser = nodes)]
+    pub right: Nodes,
+    /// Bits per second of each link in each direction, from 100kbit to 100Gbit; 0 removes the limit
+    #[arg(value_name = "RATE", value_parser = bits_per_s)]
+    pub bits_per_s: u64,
+    #[command(flatten)]
+    pub sides: SidesArgs,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(group(ArgGroup::new("delays").args(["read", "write"]).required(true).multiple(true)))]
+pub(crate) struct SlowDiskArgs {
+    /// Delay of each block or large value that is read from the disk, up to 1s [default: 0]
+    #[arg(long, value_name = "TIME", value_parser = disk_delay)]
+    pub read: Option<Duration>,
+    /// Delay of each commit and sync, up to 1s; the fault is removed if both delays are 0 [default: 0]
+    #[arg(long, value_name = "TIME", value_parser = disk_delay)]
+    pub write: Option<Duration>,
+    /// Heal automatically after this time, up to 24h [default: only `faults heal` ends the fault]
+    #[arg(long = "for", value_name = "TIME", value_parser = lasting)]
+    pub lasting: Option<Duration>,
+    #[command(flatten)]
+    pub nodes: NodesArgs,
 }
 
 /// Node names or IDs as given on the command line, not yet checked against the layout.
@@ -223,6 +276,21 @@ fn delay(text: &str) -> Result<Duration, String> {
     within(text, Duration::ZERO, Duration::from_micros(DELAY_MAX_US.into()), "0 to 10s, as 500us or 20ms")
 }
 
+fn disk_delay(text: &str) -> Result<Duration, String> {
+    within(text, Duration::ZERO, Duration::from_micros(DISK_DELAY_MAX_US.into()), "0 to 1s, as 500us or 5ms")
+}
+
+/// Parses a rate such as `100Mbit`, `2.5Gbit` or `0` into bits per second.
+fn bits_per_s(text: &str) -> Result<u64, String> {
+    let lower = text.to_ascii_lowercase();
+    let in_unit = |(unit, bits): (&str, f64)| Some(lower.strip_suffix(unit)?.parse::<f64>().ok()? * bits);
+    match [("kbit", 1e3), ("mbit", 1e6), ("gbit", 1e9)].into_iter().find_map(in_unit) {
+        Some(bits) if bits == 0.0 || BANDWIDTH_BITS_PER_S.contains(&(bits.round() as u64)) => Ok(bits.round() as u64),
+        None if text == "0" => Ok(0),
+        _ => Err(format!("'{text}' is not an allowed rate: use 100kbit to 100Gbit, as 10Mbit, or 0")),
+    }
+}
+
 /// Parses a percentage such as `5%` or `0.1%` into parts per million.
 fn share_ppm(text: &str) -> Result<u32, String> {
     let wrong = || format!("'{text}' is not a percentage: use 0% to 100%, with up to four decimals, as 5% or 0.1%");
@@ -324,6 +392,25 @@ mod tests {
             ("tidewater faults kill", "<NODES>"),
         ] {
             let error = parse(line).expect_err(line).to_string();
+            assert!(error.contains(expected), "{line}: {error}");
+        }
+    }
+
+    #[test]
+    fn rates_and_disk_delays_are_validated() {
+        for (text, bits) in [("0", 0), ("100kbit", 100_000), ("2.5Mbit", 2_500_000), ("100GBIT", 100_000_000_000)] {
+            assert_eq!(bits_per_s(text), Ok(bits), "{text}");
+        }
+        for text in ["", "100", "Mbit", "10MB", "99kbit", "101Gbit", "-1Mbit", "nanMbit", "infGbit"] {
+            assert!(bits_per_s(text).unwrap_err().contains("100kbit to 100Gbit"), "{text}");
+        }
+        for (line, expected) in [
+            ("tidewater faults bandwidth n1 n2", "<RATE>"),
+            ("tidewater faults slow-disk n1", "--read"),
+            ("tidewater faults slow-disk n1 --write 2s", "0 to 1s"),
+            ("tidewater faults slow-disk n1 --read 1ms --for 0", "1ms to 24h"),
+        ] {
+            let error = super::super::command().try_get_matches_from(line.split(' ')).expect_err(line).to_string();
             assert!(error.contains(expected), "{line}: {error}");
         }
     }

@@ -411,6 +411,7 @@ pub(super) fn command() -> Command {
     let command = command.subcommand(users::command()).subcommand(doctor::command()).subcommand(man_pages::command());
     overview::with_groups(command)
         .mut_subcommand("import", |import| super::import_redis::add_flag(import.arg(format)))
+        .mut_subcommand("faults", faults::LimitVerb::augment_subcommands)
         .mut_subcommand("export", backup::BackupExport::add_flags)
         .mut_subcommand("status", |status| {
             let except = Arg::new("except")

@@ -5,12 +5,12 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::render;
-use crate::wire::fault::{FaultStatus, NetworkFault, PeerFault};
+use crate::wire::fault::{BandwidthFault, FaultStatus, NetworkFault, PeerFault};
 
 /// Returns one line per active fault. Each line follows the node's name: `is cut off from n2 (18.2 s left)`.
 pub fn lines(faults: &FaultStatus) -> Vec<String> {
     let mut lines = Vec::new();
-    for fault in &faults.network {
+    for fault in faults.packet_faults() {
         let (peer, left) = (&fault.peer, left(fault.left_ms));
         let other = |wanted: NetworkFault| {
             faults.network.iter().any(|other| {
@@ -28,6 +28,13 @@ pub fn lines(faults: &FaultStatus) -> Vec<String> {
             NetworkFault::Delay { us } => format!("sends to {name} {} late ({left})", micros(us)),
             NetworkFault::Jitter { us } => format!("sends to {name} out of order, up to {} late ({left})", micros(us)),
         });
+    }
+    for limit in faults.bandwidths() {
+        lines.push(format!("sends to {} at up to {} ({})", limit.name, rate(limit.bits_per_s), left(limit.left_ms)));
+    }
+    if let Some(disk) = faults.slow_disk() {
+        let [read, write] = [disk.delays.read_us, disk.delays.write_us].map(|us| Duration::from_micros(us.into()));
+        lines.push(format!("has a slow disk, {} ({})", disk_delays(read, write), left(disk.left_ms)));
     }
     if let Some(clock) = faults.clock {
         lines.push(format!("has its clock {} ({})", offset(clock.offset_ms), left(clock.left_ms)));
@@ -66,8 +73,31 @@ pub fn json(faults: &FaultStatus) -> Value {
         };
         json!({ "peer": fault.name, "fault": kind, "size": size, "left_ms": fault.left_ms })
     };
-    let network: Value = faults.network.iter().map(network).collect();
-    json!({ "network": network, "clock": faults.clock, "packets": faults.counts })
+    let network: Value = faults.packet_faults().map(network).collect();
+    let limit =
+        |limit: BandwidthFault| json!({ "peer": limit.name, "bits_per_s": limit.bits_per_s, "left_ms": limit.left_ms });
+    let bandwidth: Value = faults.bandwidths().into_iter().map(limit).collect();
+    json!({
+        "network": network, "bandwidth": bandwidth, "slow_disk": faults.slow_disk(), "clock": faults.clock,
+        "packets": faults.counts,
+    })
+}
+
+/// Formats a bandwidth limit: `2.5 Mbit/s`, or `unlimited` for zero.
+pub(super) fn rate(bits_per_s: u64) -> String {
+    match bits_per_s {
+        0 => "unlimited".to_owned(),
+        1..1_000_000 => format!("{} kbit/s", bits_per_s as f64 / 1e3),
+        1_000_000..1_000_000_000 => format!("{} Mbit/s", bits_per_s as f64 / 1e6),
+        _ => format!("{} Gbit/s", bits_per_s as f64 / 1e9),
+    }
+}
+
+/// Formats the delays of a slow disk: `1.0 ms per read and 5.0 ms per commit or sync`.
+pub(super) fn disk_delays(read: Duration, write: Duration) -> String {
+    let delays = [(read, "read"), (write, "commit or sync")].into_iter().filter(|(time, _)| !time.is_zero());
+    let parts: Vec<String> = delays.map(|(time, call)| format!("{} per {call}", render::duration(time))).collect();
+    if parts.is_empty() { "no delay".to_owned() } else { parts.join(" and ") }
 }
 
 /// Formats parts per million as a percentage: `5 %`, `0.1 %`.
@@ -97,7 +127,8 @@ fn left(ms: Option<u64>) -> String {
 mod tests {
     use super::*;
     use crate::data::id::NodeId;
-    use crate::wire::fault::ClockFault;
+    use crate::wire::carriers::fault::{bandwidth, slow_disk_entries};
+    use crate::wire::fault::{ClockFault, DiskDelays, DiskFault};
 
     #[test]
     fn each_fault_has_a_line_and_a_two_way_cut_has_one() {
@@ -135,5 +166,24 @@ mod tests {
             json(&faults)["network"][3],
             json!({ "peer": "n3", "fault": "loss_ppm", "size": 1_000, "left_ms": null })
         );
+    }
+
+    #[test]
+    fn limits_are_shown_as_themselves_and_not_as_packet_loss() {
+        let disk = DiskFault { delays: DiskDelays { read_us: 500, write_us: 20_000 }, left_ms: Some(2_000) };
+        let mut network = slow_disk_entries(NodeId(1), "n1", disk).to_vec();
+        network.push(PeerFault { peer: NodeId(2), name: "n2".into(), fault: bandwidth(2_500_000), left_ms: None });
+        let faults = FaultStatus { network, ..FaultStatus::default() };
+        assert_eq!(
+            lines(&faults),
+            [
+                "sends to n2 at up to 2.5 Mbit/s (until it is healed)",
+                "has a slow disk, 500 us per read and 20.0 ms per commit or sync (2.0 s left)",
+            ]
+        );
+        let shown = json(&faults);
+        assert_eq!(shown["network"], json!([]));
+        assert_eq!(shown["bandwidth"], json!([{ "peer": "n2", "bits_per_s": 2_500_000, "left_ms": null }]));
+        assert_eq!(shown["slow_disk"], json!({ "read_us": 500, "write_us": 20_000, "left_ms": 2_000 }));
     }
 }

@@ -1,8 +1,8 @@
 //! `tidewater faults`: sends fault injection commands to the nodes of a running cluster and reports each node's result.
 //!
-//! A cut is sent to both sides, because either side can enforce it and one may be unreachable. Delay, loss, duplication
-//! and reordering can be applied only by the sender. The exit code is 1 if a requested fault was not applied. Faults
-//! applied on other nodes are not rolled back; the output lists them.
+//! A cut is sent to both sides, because either side can enforce it and one may be unreachable. Delay, loss, duplication,
+//! reordering and a bandwidth limit can be applied only by the sender. The exit code is 1 if a requested fault was not
+//! applied. Faults applied on other nodes are not rolled back; the output lists them.
 
 pub(super) mod format;
 mod order;
@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde_json::json;
 
-use super::args::faults::{FaultsArgs, FaultsVerb};
+use super::args::faults::{FaultsArgs, FaultsVerb, LimitVerb};
 use super::args::{ConnectArgs, Output};
 use super::render::{self, columns};
 use super::{CliError, EXIT_FAILED, EXIT_UNKNOWN, connect, emit, print};
@@ -46,6 +46,15 @@ pub(super) async fn run_at(args: &FaultsArgs, connect: &ConnectArgs) -> Result<E
             report(&plan, &replies, connect.output)?
         }
     };
+    client.close();
+    Ok(code)
+}
+
+/// Runs `faults bandwidth` or `faults slow-disk`.
+pub(super) async fn run_limit(verb: LimitVerb) -> Result<ExitCode, CliError> {
+    let client = connect::to_seeds(verb.connect(), Consistency::default()).await?;
+    let plan = order::plan_limit(&verb, &client.layout().0)?;
+    let code = report(&plan, &send_all(&client, &plan).await, verb.connect().output)?;
     client.close();
     Ok(code)
 }

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use super::super::CliError;
-use super::super::args::faults::{FaultsVerb, Nodes, SidesArgs};
+use super::super::args::faults::{FaultsVerb, LimitVerb, Nodes, SidesArgs};
 use super::render;
 use crate::data::id::NodeId;
 use crate::ring::layout::{Layout, Member};
+use crate::wire::carriers::fault::bandwidth;
 use crate::wire::fault::{FaultOrder, NetworkFault};
 
 /// The per-node commands that implement one `tidewater faults` invocation.
@@ -76,6 +77,26 @@ pub fn plan(verb: &FaultsVerb, layout: &Layout) -> Result<Plan, CliError> {
         }
         FaultsVerb::Heal(args) => heal(layout, &args.nodes.clone().unwrap_or_default()),
         FaultsVerb::Show(_) => Err(CliError::usage("`faults show` sends no fault commands")),
+    }
+}
+
+/// Builds the plan for `bandwidth` or `slow-disk`.
+pub fn plan_limit(verb: &LimitVerb, layout: &Layout) -> Result<Plan, CliError> {
+    match verb {
+        LimitVerb::Bandwidth(args) => {
+            let title = format!("bandwidth {}", super::format::rate(args.bits_per_s));
+            let faults = vec![bandwidth(args.bits_per_s)];
+            sides(layout, &args.left, &args.right, &args.sides, &title, AppliedAt::Sender(faults))
+        }
+        LimitVerb::SlowDisk(args) => {
+            let (read, write) = (args.read.unwrap_or_default(), args.write.unwrap_or_default());
+            let order = FaultOrder::slow_disk(read, write, args.lasting.map(|time| time.as_millis() as u64));
+            let nodes = members(layout, &args.nodes.nodes)?;
+            let delays = super::format::disk_delays(read, write);
+            let title = format!("slow disk, {delays}{}: {}", lasting(args.lasting), names(&nodes));
+            let part = |node: Member| Part { node, order: order.clone(), instead: Vec::new(), may_refuse: false };
+            Ok(Plan { title, parts: nodes.into_iter().map(part).collect() })
+        }
     }
 }
 
@@ -164,7 +185,7 @@ fn lasting(time: Option<Duration>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
+    use clap::{FromArgMatches, Parser};
 
     use super::super::super::args::{Cli, Verb};
     use super::*;
@@ -260,5 +281,22 @@ mod tests {
             assert_eq!(error.exit_code(), crate::cli::EXIT_USAGE);
             assert!(error.to_string().contains(expected), "{error}");
         }
+    }
+
+    #[test]
+    fn limits_are_sent_to_the_senders_and_to_the_slow_nodes() {
+        let orders = |line: &str| {
+            let matches = crate::cli::args::command().try_get_matches_from(line.split(' ')).unwrap();
+            let verb = LimitVerb::from_arg_matches(matches.subcommand_matches("faults").unwrap()).unwrap();
+            let parts = plan_limit(&verb, &layout()).unwrap().parts;
+            parts.into_iter().map(|part| (part.node.name, part.order)).collect::<Vec<_>>()
+        };
+        let limit = |peer| FaultOrder::bandwidth(ids([peer]), 10_000_000, Some(5_000));
+        assert_eq!(
+            orders("tidewater faults bandwidth n1 n2 10Mbit --for 5s"),
+            [("n1".into(), limit("n2")), ("n2".into(), limit("n1"))]
+        );
+        let slow = FaultOrder::slow_disk(Duration::from_millis(1), Duration::ZERO, None);
+        assert_eq!(orders("tidewater faults slow-disk n3 --read 1ms"), [("n3".into(), slow)]);
     }
 }

@@ -1,8 +1,9 @@
 //! Fault injection for a node started with `allow_faults`. On a client's command the node partitions itself, pauses,
-//! exits, wipes its store or shifts its clock.
+//! exits, wipes its store, slows its links or its disk, or shifts its clock.
 //!
 //! ```text
 //!   command --> Plan (active faults and their expiry) --> rules per peer --> FaultControl --> the node's UDP socket
+//!                 |                                   |-> disk delays ----> DiskControl ---> the node's store
 //!                 |                                   '-> offset ---------> host::clock
 //!                 '--> after the reply: pause or kill the process, or mark the data directory for wiping
 //! ```
@@ -33,7 +34,8 @@ use crate::net::fault::FaultControl;
 use crate::net::link::Link;
 use crate::net::task;
 use crate::ring::view::View;
-use crate::storage::wipe;
+use crate::storage::{DiskControl, wipe};
+use crate::wire::carriers::fault::{describe, slow_disk_entries, slow_disk_of};
 use crate::wire::fault::{Doom, FaultOrder, FaultStatus, PeerFault};
 use crate::wire::frame::Class;
 
@@ -56,6 +58,7 @@ pub struct Faults {
     name: String,
     folder: PathBuf,
     control: Arc<FaultControl>,
+    disk: Option<Arc<DiskControl>>,
     peers: Peers,
     state: Mutex<State>,
     changed: Arc<Notify>,
@@ -66,7 +69,7 @@ struct State {
     plan: Plan,
     /// The addresses of the peers that have an active network fault.
     addresses: HashMap<NodeId, HashSet<SocketAddr>>,
-    /// The peers in other zones, to which `quic.fault_bandwidth` applies.
+    /// The peers in other zones, to which `quic.fault_bandwidth` applies while their packets are delayed.
     distant: Vec<NodeId>,
     /// The offset most recently applied to the clock.
     clock_offset_ms: i64,
@@ -76,12 +79,23 @@ impl Faults {
     /// Starts the task that expires faults. Must be called inside a tokio runtime. `control` must belong to the socket
     /// that `peers` uses.
     pub fn start(config: &NodeConfig, control: Arc<FaultControl>, peers: Peers) -> Arc<Self> {
+        Self::start_with(config, control, None, peers)
+    }
+
+    /// Like [`Faults::start`]. Without `disk`, which controls the node's store, a slow disk is refused.
+    pub(crate) fn start_with(
+        config: &NodeConfig,
+        control: Arc<FaultControl>,
+        disk: Option<Arc<DiskControl>>,
+        peers: Peers,
+    ) -> Arc<Self> {
         let changed = Arc::new(Notify::new());
         let faults = Arc::new(Self {
             me: config.id(),
             name: config.name.clone(),
             folder: config.data.clone(),
             control,
+            disk,
             peers,
             state: Mutex::default(),
             changed: changed.clone(),
@@ -95,6 +109,9 @@ impl Faults {
     /// after sending the reply.
     pub async fn take(&self, order: FaultOrder, client: &str, view: &View) -> Result<FaultStatus, RequestError> {
         let refuse = |why: String| RequestError::FaultRefused(format!("{}: {why}", self.name));
+        if self.disk.is_none() && slow_disk_of(&order).is_some() {
+            return Err(refuse("this node's store cannot be slowed down".into()));
+        }
         let mut found = HashMap::new();
         if let FaultOrder::Network { peers, .. } = &order {
             for member in view.peers_of(self.me).filter(|member| peers.contains(&member.id)) {
@@ -118,7 +135,7 @@ impl Faults {
             self.apply(&mut state);
             doom
         };
-        tracing::warn!(client, "fault injected: {order:?}");
+        tracing::warn!(client, "fault injected: {}", describe(&order));
         self.changed.notify_one();
         Ok(FaultStatus { soon: doom, ..self.status(view) })
     }
@@ -129,6 +146,8 @@ impl Faults {
         let peer = |(peer, fault, left_ms)| PeerFault { peer, name: view.name_of(peer).to_string(), fault, left_ms };
         let mut network: Vec<PeerFault> = state.plan.network(now_us).map(peer).collect();
         network.sort_by(|one, other| (&one.name, one.fault).cmp(&(&other.name, other.fault)));
+        network
+            .extend(state.plan.disk(now_us).into_iter().flat_map(|disk| slow_disk_entries(self.me, &self.name, disk)));
         FaultStatus { network, clock: state.plan.clock(now_us), soon: None, counts: self.control.counts() }
     }
 
@@ -173,7 +192,13 @@ impl Faults {
         let addresses = &state.addresses;
         let of = |peer: &NodeId| addresses.get(peer).into_iter().flatten().copied();
         self.control.set_peers(rules.iter().flat_map(|(peer, rule)| of(peer).map(|address| (address, *rule))));
-        self.control.limit_links(state.distant.iter().flat_map(of));
+        let is_delayed = |peer: &&NodeId| rules.get(*peer).is_some_and(|rule| rule.delay_us > 0 || rule.jitter_us > 0);
+        let rates = state.plan.bandwidths().flat_map(|(peer, rate)| of(&peer).map(move |address| (address, rate)));
+        self.control.limit_links(state.distant.iter().filter(is_delayed).flat_map(of), rates);
+        if let Some(disk) = &self.disk {
+            let delays = state.plan.disk_delays();
+            disk.set(delays.read_us, delays.write_us);
+        }
         let offset_ms = state.plan.clock_offset_ms();
         if std::mem::replace(&mut state.clock_offset_ms, offset_ms) != offset_ms {
             clock::set_wall_offset_ms(offset_ms);

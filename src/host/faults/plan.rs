@@ -1,21 +1,25 @@
-//! The set of active faults. It turns commands and time into packet rules and a clock offset, without any I/O.
+//! The set of active faults. It turns commands and time into packet rules, disk delays and a clock offset, without
+//! any I/O.
 
 use std::collections::BTreeMap;
 
 use crate::data::id::NodeId;
 use crate::net::fault::Rule;
+use crate::wire::carriers::fault::{bandwidth_of, slow_disk_of};
 use crate::wire::fault::{
-    CLOCK_MAX_MS, ClockFault, DELAY_MAX_US, Doom, FAULT_MAX_MS, FaultOrder, NetworkFault, PAUSE_MAX_MS, PPM_MAX,
+    BANDWIDTH_BITS_PER_S, CLOCK_MAX_MS, ClockFault, DELAY_MAX_US, DISK_DELAY_MAX_US, DiskDelays, DiskFault, Doom,
+    FAULT_MAX_MS, FaultOrder, NetworkFault, PAUSE_MAX_MS, PPM_MAX,
 };
 
 /// The most faults that one command may contain. The limit is high enough for one fault of every kind.
 const FAULTS_MAX: usize = 16;
 
-/// The active faults: at most one per peer and kind, plus one clock offset.
+/// The active faults: at most one per peer and kind, plus one clock offset and one slow disk.
 #[derive(Debug, Default)]
 pub struct Plan {
     network: BTreeMap<(NodeId, Kind), Active<NetworkFault>>,
     clock: Option<Active<i64>>,
+    disk: Option<Active<DiskDelays>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -34,11 +38,13 @@ enum Kind {
     Duplicate,
     Delay,
     Jitter,
+    Bandwidth,
 }
 
 impl Kind {
     fn of(fault: NetworkFault) -> Self {
         match fault {
+            _ if bandwidth_of(fault).is_some() => Self::Bandwidth,
             NetworkFault::CutOut => Self::CutOut,
             NetworkFault::CutIn => Self::CutIn,
             NetworkFault::Loss { .. } => Self::Loss,
@@ -61,6 +67,13 @@ impl Plan {
         match order {
             FaultOrder::Network { peers, faults, for_ms } => {
                 let until_us = until_us(now_us, *for_ms)?;
+                if let Some(delays) = slow_disk_of(order) {
+                    if delays.read_us.max(delays.write_us) > DISK_DELAY_MAX_US {
+                        return Err(format!("a disk read or write is delayed by {DISK_DELAY_MAX_US} us at most"));
+                    }
+                    self.disk = (delays != DiskDelays::default()).then_some(Active { value: delays, until_us });
+                    return Ok(None);
+                }
                 if peers.is_empty() || faults.is_empty() || faults.len() > FAULTS_MAX {
                     return Err(format!("name at least one peer and 1 to {FAULTS_MAX} faults"));
                 }
@@ -107,24 +120,27 @@ impl Plan {
 
     /// Removes expired faults. Returns true if any was removed.
     pub fn expire(&mut self, now_us: u64) -> bool {
-        let before = (self.network.len(), self.clock.is_some());
+        let before = (self.network.len(), self.clock.is_some(), self.disk.is_some());
         self.network.retain(|_, active| active.until_us.is_none_or(|until_us| until_us > now_us));
         self.clock = self.clock.filter(|active| active.until_us.is_none_or(|until_us| until_us > now_us));
-        before != (self.network.len(), self.clock.is_some())
+        self.disk = self.disk.filter(|active| active.until_us.is_none_or(|until_us| until_us > now_us));
+        before != (self.network.len(), self.clock.is_some(), self.disk.is_some())
     }
 
     /// The monotonic time at which the next fault expires.
     pub fn poll_timeout(&self) -> Option<u64> {
         let network = self.network.values().filter_map(|active| active.until_us);
-        network.chain(self.clock.and_then(|active| active.until_us)).min()
+        let disk = self.disk.and_then(|active| active.until_us);
+        network.chain(self.clock.and_then(|active| active.until_us)).chain(disk).min()
     }
 
-    /// The packet rules for each affected peer.
+    /// The packet rules for each affected peer. A peer with only a bandwidth limit has the default rule.
     pub fn rules(&self) -> BTreeMap<NodeId, Rule> {
         let mut rules: BTreeMap<NodeId, Rule> = BTreeMap::new();
         for ((peer, _), active) in &self.network {
             let rule = rules.entry(*peer).or_default();
             match active.value {
+                fault if bandwidth_of(fault).is_some() => {}
                 NetworkFault::CutOut => rule.cut_out = true,
                 NetworkFault::CutIn => rule.cut_in = true,
                 NetworkFault::Loss { ppm } => rule.loss_ppm = ppm,
@@ -134,6 +150,19 @@ impl Plan {
             }
         }
         rules
+    }
+
+    /// Each peer with a bandwidth limit, and its rate in bytes per second.
+    pub fn bandwidths(&self) -> impl Iterator<Item = (NodeId, u64)> {
+        self.network.iter().filter_map(|((peer, _), active)| Some((*peer, bandwidth_of(active.value)? / 8)))
+    }
+
+    pub fn disk(&self, now_us: u64) -> Option<DiskFault> {
+        self.disk.map(|active| DiskFault { delays: active.value, left_ms: active.left_ms(now_us) })
+    }
+
+    pub fn disk_delays(&self) -> DiskDelays {
+        self.disk.map(|active| active.value).unwrap_or_default()
     }
 
     /// Each active network fault, with its peer and its remaining milliseconds.
@@ -166,6 +195,14 @@ fn until_us(now_us: u64, for_ms: Option<u64>) -> Result<Option<u64>, String> {
 }
 
 fn validate(fault: NetworkFault) -> Result<(), String> {
+    if let Some(rate) = bandwidth_of(fault) {
+        let is_valid = rate == 0 || BANDWIDTH_BITS_PER_S.contains(&rate);
+        return if is_valid {
+            Ok(())
+        } else {
+            Err("a link can be limited to between 100 kbit/s and 100 Gbit/s".into())
+        };
+    }
     match fault {
         NetworkFault::Loss { ppm } | NetworkFault::Duplicate { ppm } if ppm > PPM_MAX => {
             Err(format!("{ppm} of a million packets is more than all"))
@@ -180,6 +217,7 @@ fn validate(fault: NetworkFault) -> Result<(), String> {
 /// Returns true if `fault` has a zero rate or delay, which removes the active fault of that kind.
 fn is_off(fault: NetworkFault) -> bool {
     match fault {
+        _ if bandwidth_of(fault) == Some(0) => true,
         NetworkFault::CutOut | NetworkFault::CutIn => false,
         NetworkFault::Loss { ppm } | NetworkFault::Duplicate { ppm } => ppm == 0,
         NetworkFault::Delay { us } | NetworkFault::Jitter { us } => us == 0,
@@ -188,6 +226,8 @@ fn is_off(fault: NetworkFault) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     const PEER: NodeId = NodeId(2);
@@ -268,5 +308,37 @@ mod tests {
         assert_eq!(take(&mut plan, 0, FaultOrder::Kill), Ok(Some(Doom::Kill)));
         assert_eq!(take(&mut plan, 0, FaultOrder::Wipe), Ok(Some(Doom::Wipe)));
         assert!(plan.rules().is_empty() && plan.clock(0).is_none());
+    }
+
+    #[test]
+    fn a_bandwidth_limit_is_independent_of_packet_loss() {
+        let mut plan = Plan::default();
+        take(&mut plan, 0, network([NetworkFault::Loss { ppm: 7 }], None)).unwrap();
+        take(&mut plan, 0, FaultOrder::bandwidth([PEER, OTHER], 8_000_000, Some(5))).unwrap();
+        take(&mut plan, 0, FaultOrder::bandwidth([OTHER], 0, None)).unwrap();
+        for rate in [1, 99_000, 100_000_001_000, u64::MAX] {
+            assert!(take(&mut plan, 0, FaultOrder::bandwidth([PEER], rate, None)).unwrap_err().contains("100 kbit/s"));
+        }
+        assert_eq!(plan.bandwidths().collect::<Vec<_>>(), [(PEER, 1_000_000)]);
+        assert_eq!(plan.rules(), [(PEER, Rule { loss_ppm: 7, ..Rule::default() })].into());
+        assert!(plan.expire(5_000));
+        assert_eq!((plan.bandwidths().count(), plan.rules().len()), (0, 1));
+    }
+
+    #[test]
+    fn a_slow_disk_ends_by_expiry_healing_or_zero_delays() {
+        let slow = |ms, for_ms| FaultOrder::slow_disk(Duration::from_millis(ms), Duration::ZERO, for_ms);
+        let mut plan = Plan::default();
+        for end in [FaultOrder::Heal, slow(0, None)] {
+            take(&mut plan, 0, slow(2, None)).unwrap();
+            take(&mut plan, 0, FaultOrder::HealPeers { peers: vec![PEER] }).unwrap();
+            assert!(take(&mut plan, 0, slow(1_001, None)).unwrap_err().contains("1000000 us at most"));
+            assert_eq!(plan.disk_delays(), DiskDelays { read_us: 2_000, write_us: 0 });
+            take(&mut plan, 0, end).unwrap();
+            assert_eq!(plan.disk(0), None);
+        }
+        take(&mut plan, 0, slow(2, Some(9))).unwrap();
+        assert_eq!((plan.poll_timeout(), plan.disk(4_000).unwrap().left_ms), (Some(9_000), Some(5)));
+        assert!(plan.expire(9_000) && plan.disk(9_000).is_none());
     }
 }

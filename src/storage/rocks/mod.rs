@@ -10,6 +10,7 @@
 //! acknowledged.
 
 mod checkpoint;
+pub(super) mod disk_reads;
 mod files;
 mod pacing;
 mod reclaim;

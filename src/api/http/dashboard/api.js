@@ -15,7 +15,7 @@
  * @property {{under_way: number, permille: number, waiting: number}} sync
  * @property {{answers: Record<string, number>, took: number[]}} requests
  * @property {string | null} fenced
- * @property {{network: PeerFault[]} | null} faults
+ * @property {{network: PeerFault[], bandwidth?: {name: string}[], slow_disk?: object | null} | null} faults
  * @property {Peer[]} peers
  * @property {Record<string, number>} counters
  */

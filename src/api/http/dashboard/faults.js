@@ -59,6 +59,11 @@ function faultsOf({ name, status }) {
     const kind = typeof fault === "string" ? "is cut off from" : "Delay" in fault ? "delays its packets to" : "disturbs its packets to";
     peersByKind.set(kind, (peersByKind.get(kind) ?? new Set()).add(peer));
   }
+  for (const { name: peer } of status?.faults?.bandwidth ?? []) {
+    const kind = "limits its bandwidth to";
+    peersByKind.set(kind, (peersByKind.get(kind) ?? new Set()).add(peer));
+  }
+  if (status?.faults?.slow_disk) peersByKind.set("has", new Set(["a slow disk"]));
   return [...peersByKind].map(([kind, peers]) => ({ name, kind, peers: [...peers].sort() }));
 }
 

@@ -1,5 +1,7 @@
 //! `POST /v1/faults`: injects or heals a fault at a node that was started with `allow_faults`.
 
+use std::time::Duration;
+
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -20,6 +22,19 @@ pub(super) enum Fault {
         peers: Vec<String>,
         #[serde(deserialize_with = "super::body::whole")]
         ms: u32,
+    },
+    /// Limits the rate at which this node sends to each of the peers, to between 100 kbit/s and 100 Gbit/s. 0 removes the limit.
+    Bandwidth {
+        peers: Vec<String>,
+        #[serde(deserialize_with = "super::body::whole")]
+        kbit_per_s: u32,
+    },
+    /// Delays each read that misses the store's cache, and each commit and sync, by up to a second. Two zeros remove the fault.
+    SlowDisk {
+        #[serde(deserialize_with = "super::body::whole")]
+        read_ms: u32,
+        #[serde(deserialize_with = "super::body::whole")]
+        write_ms: u32,
     },
     /// Suspends the node's process just after the response.
     Pause {
@@ -49,6 +64,12 @@ pub(super) async fn respond(call: &Call) -> Result<Response, Problem> {
         Fault::Cut { peers } => FaultOrder::cut(ids(call, &peers)?, None),
         Fault::Delay { peers, ms } => {
             FaultOrder::network(ids(call, &peers)?, [NetworkFault::Delay { us: ms.saturating_mul(1_000) }], None)
+        }
+        Fault::Bandwidth { peers, kbit_per_s } => {
+            FaultOrder::bandwidth(ids(call, &peers)?, u64::from(kbit_per_s) * 1_000, None)
+        }
+        Fault::SlowDisk { read_ms, write_ms } => {
+            FaultOrder::slow_disk(Duration::from_millis(read_ms.into()), Duration::from_millis(write_ms.into()), None)
         }
         Fault::Pause { ms } => FaultOrder::Pause { for_ms: ms.into() },
         Fault::Heal { peers: Some(peers) } => FaultOrder::HealPeers { peers: ids(call, &peers)? },
