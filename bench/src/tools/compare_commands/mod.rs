@@ -42,6 +42,9 @@ struct Options {
     /// The Kvrocks server [default: kvrocks on PATH, if it is there]
     #[arg(long, value_name = "PROGRAM")]
     kvrocks: Option<PathBuf>,
+    /// Leave out Redis Cluster, which keeps three copies of all keys in memory
+    #[arg(long)]
+    no_redis: bool,
     /// Only send the load to these running Tidewater nodes, to train a profile-guided build; it overwrites keys
     #[arg(long, hide = true, value_name = "HOST:PORT", value_delimiter = ',', conflicts_with_all = ["json", "kvrocks"])]
     train: Vec<String>,
@@ -54,8 +57,9 @@ struct Row {
     /// The number of keys, or of possible entries, over all masters.
     keys: u64,
     tidewater_us: f64,
-    redis_us: f64,
-    ratio: f64,
+    /// `None` with `--no-redis`.
+    redis_us: Option<f64>,
+    ratio: Option<f64>,
     /// `None` for a read.
     ratio_with_wait: Option<f64>,
     kvrocks_us: Option<f64>,
@@ -70,8 +74,8 @@ impl Row {
             Some(self.tidewater_us),
             self.kvrocks_us,
             self.ratio_to_kvrocks,
-            Some(self.redis_us),
-            Some(self.ratio),
+            self.redis_us,
+            self.ratio,
             self.ratio_with_wait,
         ];
         line(&self.case, figures.map(|figure| figure.map_or_else(|| NONE.to_owned(), |figure| format!("{figure:.2}"))))
@@ -96,7 +100,7 @@ async fn compare(options: &Options) -> Outcome<()> {
     if !options.train.is_empty() {
         return train(cases, options).await;
     }
-    let mut systems = Systems::start(find_programs(options)?).await?;
+    let mut systems = Systems::start(find_programs(options)?, !options.no_redis).await?;
     let show = |line: String| if options.json { eprintln!("{line}") } else { println!("{line}") };
     show(line("server CPU per command", Row::HEADINGS.map(String::from)));
     let mut rows = Vec::new();
@@ -134,7 +138,8 @@ fn find_programs(options: &Options) -> Outcome<Option<&Path>> {
         Err(error) => Err(format!("cannot run {}: {error}; {remedy}", program.display())),
     };
     let mut missing = Vec::new();
-    for (program, package) in [("redis-server", "redis-server"), ("redis-cli", "redis-tools")] {
+    let server = (!options.no_redis).then_some(("redis-server", "redis-server"));
+    for (program, package) in server.into_iter().chain([("redis-cli", "redis-tools")]) {
         missing.extend(find(Path::new(program), &format!("install the package {package}")).err());
     }
     let kvrocks = options.kvrocks.as_deref().unwrap_or(Path::new("kvrocks"));
@@ -149,28 +154,29 @@ fn find_programs(options: &Options) -> Outcome<Option<&Path>> {
 
 struct Systems {
     tidewater: System,
-    redis: System,
+    redis: Option<System>,
     kvrocks: Option<System>,
 }
 
 impl Systems {
-    async fn start(kvrocks: Option<&Path>) -> Outcome<Self> {
+    async fn start(kvrocks: Option<&Path>, has_redis: bool) -> Outcome<Self> {
         let kvrocks = match kvrocks {
             Some(program) => Some(System::new(Servers::Redis(Redis::start_kvrocks(program).await?)).await?),
             None => None,
         };
-        let redis = System::new(Servers::Redis(Redis::start().await?)).await?;
+        let redis = if has_redis { Some(System::new(Servers::Redis(Redis::start().await?)).await?) } else { None };
         let layout = ClusterOptions::three_nodes(TIDEWATER_PORT);
         let tidewater = System::new(Servers::Tidewater(Box::new(Cluster::start_as(layout).await?))).await?;
         Ok(Self { tidewater, redis, kvrocks })
     }
 
     async fn measure(&mut self, case: Case, options: &Options) -> Outcome<Row> {
-        let mut systems: Vec<_> = [&mut self.tidewater, &mut self.redis].into_iter().chain(&mut self.kvrocks).collect();
+        let mut systems: Vec<_> =
+            [&mut self.tidewater].into_iter().chain(&mut self.redis).chain(&mut self.kvrocks).collect();
         for system in &mut systems {
             system.prepare(case).await?;
         }
-        until_idle(&systems).await?;
+        until_idle(&systems, case.key_count()).await?;
         let requests = case.requests(options.requests);
         let [mut tidewater, mut redis, mut waiting, mut kvrocks]: [Vec<f64>; 4] = Default::default();
         for _ in 0..options.rounds {
@@ -178,20 +184,21 @@ impl Systems {
             if let Some(system) = &mut self.kvrocks {
                 kvrocks.push(system.measure(case, requests, None).await?);
             }
-            redis.push(self.redis.measure(case, requests, None).await?);
+            let Some(system) = &mut self.redis else { continue };
+            redis.push(system.measure(case, requests, None).await?);
             if !case.verb.is_read() {
-                waiting.push(self.redis.measure(case, requests, Some("WAIT 1 0")).await?);
+                waiting.push(system.measure(case, requests, Some("WAIT 1 0")).await?);
             }
         }
         let ratio = |other: &[f64]| median(tidewater.iter().zip(other).map(|(ours, theirs)| ours / theirs).collect());
         Ok(Row {
             case: case.name(),
             keys: case.entries,
-            ratio: ratio(&redis),
+            ratio: (!redis.is_empty()).then(|| ratio(&redis)),
             ratio_with_wait: (!waiting.is_empty()).then(|| ratio(&waiting)),
             ratio_to_kvrocks: (!kvrocks.is_empty()).then(|| ratio(&kvrocks)),
             tidewater_us: median(tidewater),
-            redis_us: median(redis),
+            redis_us: (!redis.is_empty()).then(|| median(redis)),
             kvrocks_us: (!kvrocks.is_empty()).then(|| median(kvrocks)),
         })
     }

@@ -25,7 +25,10 @@ const SETTLE_FOR: Duration = Duration::from_secs(1);
 /// The timers of the 15 processes alone take about half of it.
 const IDLE_CPU_US: f64 = 250_000.0;
 const IDLE_SECONDS: u32 = 3;
-const MOST_SECONDS_UNTIL_IDLE: u32 = 30;
+/// The longest wait for idle servers, for each started [`KEYS_PER_LOAD`] keys.
+const MOST_SECONDS_UNTIL_IDLE: u64 = 30;
+/// The most keys that are preloaded at once or read to warm the caches. It bounds the tool's memory and the replicas' lag.
+const KEYS_PER_LOAD: u64 = 1_000_000;
 const RUN_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 pub(super) enum Servers {
@@ -78,17 +81,18 @@ async fn send(address: &str, count: usize, calls: Vec<Call>, depth: u64, then: O
 
 /// Waits for the servers of `systems` to become idle, so that a case is not charged for the compaction that the previous
 /// one has caused.
-pub(super) async fn until_idle(systems: &[&mut System]) -> Outcome<()> {
+pub(super) async fn until_idle(systems: &[&mut System], keys: u64) -> Outcome<()> {
     let pids: Vec<u32> = systems.iter().flat_map(|system| system.servers.pids()).collect();
     let mut idle_seconds = 0;
-    for _ in 0..MOST_SECONDS_UNTIL_IDLE {
+    let seconds_max = MOST_SECONDS_UNTIL_IDLE * keys.div_ceil(KEYS_PER_LOAD);
+    for _ in 0..seconds_max {
         let ((), used_us) = probe::cpu_us(&pids, sleep(Duration::from_secs(1)).map(Ok)).await?;
         idle_seconds = if used_us < IDLE_CPU_US { idle_seconds + 1 } else { 0 };
         if idle_seconds == IDLE_SECONDS {
             return Ok(());
         }
     }
-    eprintln!("the servers are still busy after {MOST_SECONDS_UNTIL_IDLE} s, so the next row includes earlier work");
+    eprintln!("the servers are still busy after {seconds_max} s, so the next row includes earlier work");
     Ok(())
 }
 
@@ -127,18 +131,22 @@ impl System {
         ended.map_err(|_| format!("a run did not end within {RUN_TIMEOUT:?}"))?.map(drop)
     }
 
-    /// Creates the case's keys. Before a read, it also reads them, which proves that they exist and warms the caches.
+    /// Creates the case's keys. Before a read, it also reads up to [`KEYS_PER_LOAD`] of them, which proves that they
+    /// exist and warms the caches.
     pub(super) async fn prepare(&mut self, case: Case) -> Outcome<()> {
         let (keys, working_set) = (0..case.key_count(), (case.call(0, 0).key, case.key_count()));
         if !case.verb.has_keys_per_run() && !self.preloaded.contains(&working_set) {
             let loaded = self.preloaded.iter().filter(|(key, _)| *key == working_set.0).map(|(_, count)| *count).max();
-            let missing = loaded.unwrap_or(0)..keys.end;
-            self.load(missing.filter_map(|number| case.preload(0, number)), case.preload_depth(), None).await?;
-            self.servers.settle().await?;
+            for first in (loaded.unwrap_or(0)..keys.end).step_by(KEYS_PER_LOAD as usize) {
+                let missing = first..keys.end.min(first + KEYS_PER_LOAD);
+                self.load(missing.filter_map(|number| case.preload(0, number)), case.preload_depth(), None).await?;
+                self.servers.settle().await?;
+            }
             self.preloaded.push(working_set);
         }
         if case.verb.is_read() {
-            self.load(keys.map(|number| case.call(0, number)), case.preload_depth(), None).await?;
+            let step = keys.end.div_ceil(KEYS_PER_LOAD) as usize;
+            self.load(keys.step_by(step).map(|number| case.call(0, number)), case.preload_depth(), None).await?;
         }
         Ok(())
     }
