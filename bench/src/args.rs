@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{ArgMatches, Args, Command, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use tidewater::data::consistency::{Consistency, Level};
 
+use crate::faults::steps::Steps;
 use crate::faults::{scenarios, schedule};
 use crate::load::keys::Distribution;
 use crate::load::pace::Rate;
@@ -249,7 +250,7 @@ pub fn parse_with(command: &Command, typed: &[String]) -> Result<ArgMatches, Str
 /// Parses a program's name, a subcommand and its options, with the options of the named scenario as defaults.
 pub fn with_scenario(command: &Command, typed: &[String], name: &str) -> Result<ArgMatches, String> {
     let text = scenarios::find(name)?;
-    let schedule = schedule::parse(&text).map_err(|error| format!("{name}: {error}"))?;
+    let (schedule, _) = schedule::parse_with_steps(&text).map_err(|error| format!("{name}: {error}"))?;
     let (program, rest) = typed.split_at(2.min(typed.len()));
     let options = compatible_options(&schedule.options, rest);
     let words = program.iter().chain(options).chain(rest);
@@ -325,7 +326,7 @@ fn value_of<'a>(words: &'a [String], option: &str) -> Option<&'a str> {
 /// Describes the first scenario line whose options are invalid on their own.
 fn first_invalid_line(text: &str) -> Option<String> {
     text.lines().enumerate().find_map(|(at, line)| {
-        let options = schedule::parse(line).ok()?.options;
+        let options = schedule::parse_with_steps(line).ok()?.0.options;
         let words = ["tidewater-bench", "run"].map(String::from).into_iter().chain(options);
         let error = command().try_get_matches_from(words).err()?.to_string();
         let message = error.lines().next().unwrap_or_default();
@@ -338,8 +339,18 @@ impl RunArgs {
         self.scenario_name.as_deref().or(self.scenario.as_deref())
     }
 
-    /// Returns the scenario's faults together with those from `--fault`.
+    /// Returns the scenario's faults together with those from `--fault`. Fails at the lines that
+    /// [`schedule::parse`] refuses.
     pub fn schedule(&self) -> Result<schedule::Schedule, String> {
+        schedule::parse(&self.scenario_text()?).map_err(|error| error.to_string())
+    }
+
+    /// Like [`Self::schedule`], with all kinds of lines.
+    pub(crate) fn schedule_with_steps(&self) -> Result<(schedule::Schedule, Steps), String> {
+        schedule::parse_with_steps(&self.scenario_text()?).map_err(|error| error.to_string())
+    }
+
+    fn scenario_text(&self) -> Result<String, String> {
         let mut text = match self.scenario_name() {
             Some(name) => scenarios::find(name)?,
             None => String::new(),
@@ -347,12 +358,12 @@ impl RunArgs {
         for line in &self.faults {
             let line = line.trim();
             // Parse the line alone first, so that an error's column refers to the option's text.
-            schedule::parse(line)
+            schedule::parse_with_steps(line)
                 .map_err(|error| format!("--fault '{line}': column {}: {}", error.column, error.message))?;
             text.push('\n');
             text.push_str(line);
         }
-        schedule::parse(&text).map_err(|error| error.to_string())
+        Ok(text)
     }
 
     pub fn consistency(&self) -> Consistency {
@@ -465,8 +476,21 @@ impl RunArgs {
 
     /// Returns the length of the measured period, or an error if the faults do not fit into it.
     pub fn checked_duration(&self, schedule: &schedule::Schedule) -> Result<Duration, String> {
-        let ends = schedule.ends();
-        let default = if schedule.faults.is_empty() { Duration::from_secs(30) } else { ends + Duration::from_secs(15) };
+        self.checked_duration_with(schedule, &Steps::default())
+    }
+
+    /// Like [`Self::checked_duration`], but the steps must fit too.
+    pub(crate) fn checked_duration_with(
+        &self,
+        schedule: &schedule::Schedule,
+        steps: &Steps,
+    ) -> Result<Duration, String> {
+        let ends = schedule.ends().max(steps.ends().unwrap_or_default());
+        let default = if schedule.faults.is_empty() && steps.timed.is_empty() {
+            Duration::from_secs(30)
+        } else {
+            ends + Duration::from_secs(15)
+        };
         let duration = self.duration.unwrap_or(default);
         // Round up, because results are reported per whole second.
         let duration = Duration::from_secs(duration.as_millis().div_ceil(1_000) as u64);
@@ -613,11 +637,15 @@ mod tests {
     #[test]
     fn a_scenario_that_sets_up_its_cluster_is_refused_for_a_target_with_the_reason() {
         let reason = |name: &str, typed: &str| {
-            let schedule = schedule::parse(&scenarios::find(name).expect(name)).expect(name);
+            let (schedule, _) = schedule::parse_with_steps(&scenarios::find(name).expect(name)).expect(name);
             local_only_reason(&schedule.options, &[typed.to_owned()])
         };
         let refused = reason("regions", "--target=quic://a:1").expect("a reason");
         assert!(refused.contains("with --regions, --link-delay, --link-bandwidth, which"), "{refused}");
+        assert!(reason("neighbours", "--target=quic://a:1").expect("a reason").contains("with --set, which"));
+        let neighbours = run("run neighbours");
+        let (schedule, steps) = neighbours.schedule_with_steps().expect("a scenario");
+        assert!(neighbours.checked_duration_with(&schedule, &steps).is_ok() && neighbours.checked_workload().is_ok());
         assert_eq!((reason("regions", "--serial"), reason("halves", "--target=quic://a:1")), (None, None));
     }
 

@@ -172,7 +172,7 @@ impl Options {
 }
 
 /// Parses a rate into bits per second.
-fn bandwidth(text: &str) -> Result<u64, String> {
+pub(crate) fn bandwidth(text: &str) -> Result<u64, String> {
     let lower = text.to_ascii_lowercase();
     let in_unit = |(unit, bits): (&str, f64)| Some(lower.strip_suffix(unit)?.parse::<f64>().ok()? * bits);
     match [("kbit", 1e3), ("mbit", 1e6), ("gbit", 1e9)].into_iter().find_map(in_unit) {

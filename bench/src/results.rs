@@ -68,6 +68,38 @@ pub struct Details {
     /// The keys that the run left in a running cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) keys_left: Option<WrittenKeys>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) neighbours: Option<NeighbourFigures>,
+}
+
+/// The cost of a scenario's neighbours to the requests of the load.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct NeighbourFigures {
+    /// The failed requests of the whole measured period.
+    pub failed: u64,
+    /// The rise of `takeovers_total` on all nodes, including the warm-up. `None` if a node did not answer.
+    pub takeovers: Option<u64>,
+    /// The requests that ended before the first neighbour began.
+    pub without: Requests,
+    /// The requests that overlapped a neighbour.
+    pub with: Requests,
+    pub p99_ratio: Option<f64>,
+    /// The size of the smallest store before the load.
+    pub store_bytes: Option<u64>,
+    pub jobs: Vec<JobFigures>,
+}
+
+/// The requests that one neighbour made itself.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct JobFigures {
+    /// The neighbour in scenario syntax.
+    pub text: String,
+    pub requests: u64,
+    pub failed: u64,
+    pub first_error: Option<String>,
+    pub slowest_us: u64,
+    /// The deletion was still in flight when the load ended.
+    pub is_unfinished: bool,
 }
 
 /// The keys that a run sent a write to. Each is named `b<run in hexadecimal>:<number>`.

@@ -17,9 +17,12 @@ use crate::check::promises::Promises;
 use crate::cluster::Outcome;
 use crate::faults::injection::Injection;
 use crate::faults::injector::{Injector, NodeInjector};
+use crate::faults::neighbours::Neighbours;
 use crate::faults::player::{Player, StatusSample, look, until_level};
 use crate::faults::resize::Resizes;
 use crate::faults::schedule::{Fault, Schedule};
+use crate::faults::step_runner::{NodeCounts, StepRunner};
+use crate::faults::steps::{Step, Steps};
 use crate::faults::{random, schedule};
 use crate::load::clients::{Clients, IN_FLIGHT_DEFAULT};
 use crate::load::contended::Contended;
@@ -32,7 +35,8 @@ use crate::machine::{Meter, made};
 use crate::options::Options;
 use crate::report::{State, Verdict};
 use crate::results::{
-    Cost, Details, FORMAT, LayoutChange, Limits, Made, Results, Run, Setting, Slice, Staleness, WrittenKeys,
+    Cost, Details, FORMAT, LayoutChange, Limits, Made, NeighbourFigures, Results, Run, Setting, Slice, Staleness,
+    WrittenKeys,
 };
 use crate::system_under_test::{self, SystemUnderTest};
 use crate::topology::{Home, Topology};
@@ -66,6 +70,7 @@ pub struct Progress {
 struct Plan {
     args: RunArgs,
     schedule: Schedule,
+    steps: Steps,
     workload: Workload,
     duration: Duration,
 }
@@ -158,11 +163,12 @@ async fn heal(player: &mut Player<Injection>, progress: &mpsc::Sender<Progress>)
 /// Starts or connects to a cluster, preloads the keys and waits for the replicas to converge.
 async fn prepare(options: &Options, words: &[String], progress: &mpsc::Sender<Progress>) -> Outcome<Ready> {
     let args = &options.args;
-    let schedule = args.schedule()?;
+    let (schedule, steps) = args.schedule_with_steps()?;
+    steps.check(args.target.is_none(), schedule.resizes())?;
     let workload = args.checked_workload()?;
-    let duration = args.checked_duration(&schedule)?;
+    let duration = args.checked_duration_with(&schedule, &steps)?;
     options.check(&workload, schedule.resizes(), duration)?;
-    let mut plan = Plan { args: args.clone(), schedule, workload, duration };
+    let mut plan = Plan { args: args.clone(), schedule, steps, workload, duration };
     let made = made(words);
     announce(progress, if args.target.is_some() { "connecting" } else { "starting a cluster" });
     let mut subject = system_under_test::open(options).await?;
@@ -188,6 +194,7 @@ async fn prepare(options: &Options, words: &[String], progress: &mpsc::Sender<Pr
         // The guarantees of the run are those of the cluster at its largest.
         subject.nodes.extend(plan.schedule.added().cloned());
     }
+    let runner = step_runner(&mut plan, &subject, &topology).await?;
     let mut injection = match (&subject.client, subject.local.take()) {
         (Some(client), local) => Injection::Nodes(Box::new(NodeInjector::new(client.clone(), local, duration))),
         (None, _) => Injection::None,
@@ -227,16 +234,42 @@ async fn prepare(options: &Options, words: &[String], progress: &mpsc::Sender<Pr
         announce(progress, &format!("preloading {} keys", args.keys));
     }
     pool.go(Stage::Fill).await?;
+    if let Some(neighbours) = runner.as_ref().and_then(|runner| runner.neighbours.as_ref()) {
+        neighbours.preload(&plan.steps, |phase| announce(progress, phase)).await?;
+    }
     if poller.is_some() {
         announce(progress, "waiting for the replicas to converge");
         if !until_level(&mut player, PRELOAD_CONVERGE_TIMEOUT).await {
             return Err("the replicas did not converge after the preload; see `tidewater status`".into());
         }
     }
+    // This fixes the start of the run, so no long wait may follow.
+    if let Some(neighbours) = runner.as_ref().and_then(|runner| runner.neighbours.as_ref()) {
+        neighbours.preload_expiring(&plan.steps, args.warm_up, |phase| announce(progress, phase)).await?;
+    }
+    player.runner = runner;
     if let (Some(link), Injection::Nodes(injector)) = (options.link(), &mut player.surgeon) {
         injector.separate_zones(topology.zones().iter().map(Home::node_names).collect(), link.delay).await?;
     }
     Ok(Ready { plan, made, subject, promised: promises.fresh_reads, world, clients, pool, player, poller })
+}
+
+/// Checks the scenario's steps against the cluster, and returns their runner if there are any.
+async fn step_runner(plan: &mut Plan, subject: &SystemUnderTest, topology: &Topology) -> Outcome<Option<StepRunner>> {
+    if plan.steps.is_empty() {
+        return Ok(None);
+    }
+    let client = subject.client.as_ref().ok_or(
+        "bandwidth and slow-disk need Tidewater nodes that were started with --allow-faults, and for resp:// targets \
+         --quic and --tls-dir",
+    )?;
+    plan.steps.timed.iter_mut().try_for_each(|step| step.resolve(&topology.0))?;
+    let mut runner = StepRunner::new(client, plan.steps.timed.clone(), plan.duration).await?;
+    let stores_data = plan.steps.preload_bytes > 0 || plan.steps.timed.iter().any(Step::is_neighbour);
+    if let Some(local) = subject.local.as_ref().filter(|_| stores_data) {
+        runner.neighbours = Some(Neighbours::connect(local.options.clone()).await?);
+    }
+    Ok(Some(runner))
 }
 
 /// Chooses the homes of the clients, and a limit on their requests in flight that the open-file limit allows.
@@ -268,7 +301,10 @@ impl Ready {
     /// Runs the load and the faults, heals the cluster and does the final check. Failures are recorded in the results,
     /// so the measurements are never lost.
     async fn conclude(&mut self, progress: &mpsc::Sender<Progress>, mut interrupted: watch::Receiver<bool>) -> Run {
+        let before = self.node_counts().await;
         let measured = measure(&self.plan, &self.world, &mut self.pool, &mut self.player, progress).await;
+        let jobs = self.player.runner.as_ref().and_then(|runner| runner.neighbours.as_ref()).map(Neighbours::finish);
+        let after = self.node_counts().await;
         let claimed = self.world.ledger.claimed();
         let step = claimed.div_ceil(self.plan.args.verify_keys).max(1);
         let keys = if self.clients.contended.is_some() { claimed.into() } else { last::count(&self.world, step) };
@@ -335,8 +371,15 @@ impl Ready {
             receipts: sum.receipts(level),
             cost: measured.cost,
         };
+        let neighbours = self.has_neighbours().then(|| NeighbourFigures {
+            takeovers: after.zip(before.as_ref()).map(|(after, before)| after.takeovers_since(before)),
+            store_bytes: before.map(|before| before.store_bytes),
+            jobs: jobs.unwrap_or_default(),
+            ..sum.beside_neighbours()
+        });
         let details = Details {
-            schedule: self.plan.schedule.faults.iter().map(Fault::line).collect(),
+            neighbours,
+            schedule: self.plan.steps.lines().chain(self.plan.schedule.faults.iter().map(Fault::line)).collect(),
             sides: sum.sides.figures(&self.clients, |_| Some(None)),
             sides_by_fault: sum.sides.figures(&self.clients, |fault| fault.map(Some)),
             anomalies: self.clients.contended.as_ref().map(Contended::anomalies).unwrap_or_default(),
@@ -347,6 +390,15 @@ impl Ready {
         let run = Run { results, details };
         self.keep_evidence(&run, progress);
         run
+    }
+
+    fn has_neighbours(&self) -> bool {
+        self.plan.steps.timed.iter().any(Step::is_neighbour)
+    }
+
+    /// Polls the nodes, if the scenario has neighbours.
+    async fn node_counts(&self) -> Option<NodeCounts> {
+        NodeCounts::poll(self.subject.client.as_ref().filter(|_| self.has_neighbours())?).await
     }
 
     /// Describes the first layout change of the scenario that did not take place.

@@ -19,7 +19,7 @@ use super::schedule::{Action, Effect, Fault, Schedule};
 use crate::cluster::{Cluster, Outcome};
 
 /// A node ends a fault by itself this long after its scheduled end, in case the benchmark has died.
-const EXPIRY_MARGIN: Duration = Duration::from_secs(30);
+pub(super) const EXPIRY_MARGIN: Duration = Duration::from_secs(30);
 /// Longest network or clock fault that a node accepts.
 const FAULT_MAX: Duration = Duration::from_millis(FAULT_MAX_MS);
 const PAUSE_MAX: Duration = Duration::from_secs(600);

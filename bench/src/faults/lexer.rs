@@ -96,6 +96,23 @@ impl<'a> Tokens<'a> {
         }
     }
 
+    /// Converts the next token with `parse`. `what` describes the accepted values.
+    pub fn parsed<T>(&mut self, parse: impl FnOnce(&str) -> Option<T>, what: &str) -> Result<T, ScheduleError> {
+        let value = self.peek().and_then(parse).ok_or_else(|| self.wanted(what))?;
+        self.at += 1;
+        Ok(value)
+    }
+
+    /// Parses an optional `for TIME`, which must end the line.
+    pub fn duration_and_end(&mut self) -> Result<Option<Duration>, ScheduleError> {
+        if self.peek() != Some("for") {
+            return self.expect_end("`for TIME` or the end of the line").map(|()| None);
+        }
+        self.next();
+        let lasts = self.time("a duration, as in `for 20s`")?;
+        self.expect_end("the end of the line").map(|()| Some(lasts))
+    }
+
     pub fn short(&mut self, what: &str) -> Result<Duration, ScheduleError> {
         let column = self.column();
         let time = self.time(what)?;

@@ -12,6 +12,8 @@ use tokio::time::sleep;
 use super::injector::{Injector, try_each};
 use super::observed::{Change, Observer, down_links};
 use super::schedule::Schedule;
+use super::step_runner::StepRunner;
+use super::steps::Step;
 use crate::cluster::Outcome;
 use crate::load::events::Edge;
 use crate::load::world::World;
@@ -93,7 +95,9 @@ pub struct Player<S> {
     /// The latest status poll. Never updated if the servers have no status API.
     pub looks: watch::Receiver<Option<StatusSample>>,
     pub played: Played,
-    /// Active faults, as (index in the schedule, index in `played.spans`).
+    /// Carries out the scenario's steps, if it has any. Their schedule indices follow those of the faults.
+    pub(crate) runner: Option<StepRunner>,
+    /// Active faults and steps, as (index in the schedule, index in `played.spans`).
     active: Vec<(usize, usize)>,
     /// Schedule indices of the active faults that end when their nodes come back.
     awaited: Vec<usize>,
@@ -123,6 +127,7 @@ impl<S: Injector> Player<S> {
             world,
             looks,
             played: Played::default(),
+            runner: None,
             active,
             awaited,
             baseline: 0,
@@ -136,6 +141,26 @@ impl<S: Injector> Player<S> {
     /// Makes the player record the faults that the nodes observe during the measured period, whoever caused them.
     pub(crate) fn observe_faults(&mut self) {
         self.observer = Some(Observer::default());
+    }
+
+    fn steps(&self) -> &[Step] {
+        self.runner.as_ref().map_or(&[], StepRunner::steps)
+    }
+
+    /// Returns the index among the steps, unless the schedule index `at` is that of a fault.
+    fn step_index(&self, at: usize) -> Option<usize> {
+        at.checked_sub(self.schedule.faults.len())
+    }
+
+    fn text(&self, at: usize) -> String {
+        self.step_index(at)
+            .map_or_else(|| self.schedule.faults[at].text.clone(), |step| self.steps()[step].text.clone())
+    }
+
+    /// Returns the nodes that an active fault has paused or killed.
+    fn away(&self) -> Vec<String> {
+        let faults = self.active.iter().filter_map(|(at, _)| self.schedule.faults.get(*at));
+        faults.filter(|fault| fault.action.silences()).flat_map(|fault| fault.nodes().cloned()).collect()
     }
 
     fn now_s(&self) -> f64 {
@@ -159,6 +184,10 @@ impl<S: Injector> Player<S> {
         for (at, fault) in self.schedule.faults.iter().enumerate() {
             moments.push((fault.at, true, at));
             moments.extend(fault.ends().map(|end| (end, false, at)));
+        }
+        for (at, step) in (self.schedule.faults.len()..).zip(self.steps()) {
+            moments.push((step.at, true, at));
+            moments.extend(step.ends().map(|end| (end, false, at)));
         }
         // At equal times, ends sort before starts.
         moments.sort();
@@ -191,8 +220,8 @@ impl<S: Injector> Player<S> {
         let mut active: Vec<usize> = self.active.iter().map(|(at, _)| *at).collect();
         // Bring stopped nodes back first, so that they receive the commands that end the other faults. A layout change
         // comes last, because it cannot finish during a fault.
-        let action = |at: &usize| &self.schedule.faults[*at].action;
-        active.sort_by_key(|at| (action(at).resizes(), !action(at).silences()));
+        let action = |at: &usize| self.schedule.faults.get(*at).map(|fault| &fault.action);
+        active.sort_by_key(|at| action(at).map_or((false, true), |action| (action.resizes(), !action.silences())));
         try_each(active, async |at| self.end(at, false).await).await
     }
 
@@ -200,9 +229,11 @@ impl<S: Injector> Player<S> {
     async fn pass(&mut self, until_s: f64) -> Outcome<()> {
         loop {
             for at in self.awaited.clone() {
-                let fault = &self.schedule.faults[at];
-                let begun = fault.at;
-                let done = match self.surgeon.is_over(fault) {
+                let (begun, is_over) = match self.step_index(at).zip(self.runner.as_ref()) {
+                    Some((step, runner)) => (runner.steps()[step].at, Ok(runner.is_over(step))),
+                    None => (self.schedule.faults[at].at, self.surgeon.is_over(&self.schedule.faults[at])),
+                };
+                let done = match is_over {
                     Ok(true) => self.end(at, true).await,
                     result => result.map(|_| ()),
                 };
@@ -218,25 +249,36 @@ impl<S: Injector> Player<S> {
 
     /// Returns true if the fault at index `at` must wait for a node that is still down, or for a layout change.
     fn is_awaited(&self, at: usize) -> bool {
-        let fault = &self.schedule.faults[at];
-        self.awaited.iter().any(|awaited| fault.waits_for(&self.schedule.faults[*awaited]))
+        let Some(fault) = self.schedule.faults.get(at) else { return false };
+        self.awaited.iter().filter_map(|awaited| self.schedule.faults.get(*awaited)).any(|other| fault.waits_for(other))
     }
 
     fn describe_error(&self, at: usize, time: Duration, error: &dyn std::error::Error) -> String {
-        format!("'{}' at {} s: {error}", self.schedule.faults[at].text, time.as_secs_f64())
+        format!("'{}' at {} s: {error}", self.text(at), time.as_secs_f64())
     }
 
     async fn begin(&mut self, at: usize) -> Outcome<()> {
-        let fault = self.schedule.faults[at].clone();
-        let from_s = self.now_s();
-        self.played.spans.push(FaultSpan { from_s, to_s: None, text: fault.text.clone() });
+        let (text, from_s, step, away) = (self.text(at), self.now_s(), self.step_index(at), self.away());
+        self.played.spans.push(FaultSpan { from_s, to_s: None, text: text.clone() });
         self.active.push((at, self.played.spans.len() - 1));
         if let Some(observer) = &mut self.observer {
-            observer.explain(fault.nodes());
+            match step.zip(self.runner.as_ref()) {
+                Some((step, runner)) => observer.explain(runner.steps()[step].nodes()),
+                None => observer.explain(self.schedule.faults[at].nodes()),
+            }
         }
         self.publish();
-        self.world.health.begin_event(self.world.now_us(), Edge::Start, &fault.text);
-        if self.surgeon.begin(&fault).await? {
+        self.world.health.begin_event(self.world.now_us(), Edge::Start, &text);
+        let is_awaited = match step.zip(self.runner.as_mut()) {
+            Some((step, runner)) => {
+                if runner.steps()[step].is_neighbour() {
+                    self.world.health.begin_neighbour(step, self.world.now_us());
+                }
+                runner.begin(step, &away).await?
+            }
+            None => self.surgeon.begin(&self.schedule.faults[at]).await?,
+        };
+        if is_awaited {
             self.awaited.push(at);
         }
         self.world.health.finish_event(self.world.now_us());
@@ -246,14 +288,23 @@ impl<S: Injector> Player<S> {
     /// Ends the fault at index `at`. See [`Injector::end`] for `is_due`.
     async fn end(&mut self, at: usize, is_due: bool) -> Outcome<()> {
         let Some(place) = self.active.iter().position(|(active, _)| *active == at) else { return Ok(()) };
-        let fault = self.schedule.faults[at].clone();
-        self.world.health.begin_event(self.world.now_us(), Edge::End, &fault.text);
-        self.surgeon.end(&fault, is_due).await?;
+        let (step, away) = (self.step_index(at), self.away());
+        self.world.health.begin_event(self.world.now_us(), Edge::End, &self.text(at));
+        match step.zip(self.runner.as_mut()) {
+            Some((step, runner)) => {
+                self.world.health.end_neighbour(step, self.world.now_us());
+                runner.end(step, is_due, &away).await?;
+            }
+            None => self.surgeon.end(&self.schedule.faults[at], is_due).await?,
+        }
         self.world.health.finish_event(self.world.now_us());
         let (_, span) = self.active.remove(place);
         self.awaited.retain(|awaited| *awaited != at);
         self.close_span(span);
-        Ok(())
+        match &self.runner {
+            Some(runner) if step.is_none() && is_due => runner.restore(&self.away()).await,
+            _ => Ok(()),
+        }
     }
 
     /// Records the end of a fault that is no longer active. The recovery begins if it was the last one.

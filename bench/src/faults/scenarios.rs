@@ -18,6 +18,7 @@ pub const SHIPPED: [(&str, &str); 9] = [
 /// Returns the name and text of every built-in scenario.
 pub fn built_in() -> impl Iterator<Item = (&'static str, &'static str)> {
     SHIPPED.into_iter().chain([
+        ("neighbours", include_str!("../../scenarios/neighbours.txt")),
         ("regions", include_str!("../../scenarios/regions.txt")),
         ("stalls", include_str!("../../scenarios/stalls.txt")),
     ])
@@ -70,7 +71,7 @@ mod tests {
     #[test]
     fn built_in_scenarios_are_valid_for_three_nodes() {
         let nodes: Vec<String> = ["n1", "n2", "n3"].map(String::from).into();
-        for (name, text) in built_in().filter(|(name, _)| *name != "regions") {
+        for (name, text) in built_in().filter(|(name, _)| !["regions", "neighbours"].contains(name)) {
             let schedule = parse(text).unwrap_or_else(|error| panic!("{name}: {error}"));
             schedule.check(&nodes, true).unwrap_or_else(|error| panic!("{name}: {error}"));
             let ends = schedule.faults.iter().all(|fault| fault.lasts.is_some() || fault.action.resizes());

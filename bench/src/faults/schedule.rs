@@ -6,12 +6,13 @@ use std::fmt;
 use std::time::Duration;
 
 use super::lexer::Tokens;
+use super::steps::{self, Steps};
 
 /// Maximum number of faults in a scenario.
 const FAULTS_MAX: usize = 1_000;
 const REORDER_BY: Duration = Duration::from_millis(20);
-const ACTIONS: &str =
-    "partition, cut, delay, loss, duplicate, reorder, pause, kill, wipe, restart, clock, add or remove";
+const ACTIONS: &str = "partition, cut, delay, loss, duplicate, reorder, bandwidth, slow-disk, pause, kill, wipe, restart, \
+    clock, add, remove, large-values, expire or delete-set";
 
 /// The action that a fault performs.
 #[derive(Clone, Debug, PartialEq)]
@@ -110,9 +111,7 @@ pub struct Fault {
 impl Fault {
     /// Returns the fault as a scenario line.
     pub(crate) fn line(&self) -> String {
-        let time = |time| humantime::format_duration(time).to_string().replace(' ', "");
-        let lasts = self.lasts.map(|lasts| format!(" for {}", time(lasts))).unwrap_or_default();
-        format!("at {} {}{lasts}", time(self.at), self.text)
+        line(self.at, &self.text, self.lasts)
     }
 
     pub fn ends(&self) -> Option<Duration> {
@@ -149,6 +148,13 @@ impl Fault {
         };
         first.iter().flatten().chain(second.iter().flat_map(|nodes| nodes.iter())).collect::<Vec<_>>().into_iter()
     }
+}
+
+/// Formats a scenario line.
+pub(super) fn line(at: Duration, text: &str, lasts: Option<Duration>) -> String {
+    let time = |time| humantime::format_duration(time).to_string().replace(' ', "");
+    let lasts = lasts.map(|lasts| format!(" for {}", time(lasts))).unwrap_or_default();
+    format!("at {} {text}{lasts}", time(at))
 }
 
 /// A parsed scenario.
@@ -264,11 +270,21 @@ impl fmt::Display for ScheduleError {
 
 impl std::error::Error for ScheduleError {}
 
-/// Parses a scenario.
+/// Parses a scenario. A [`Schedule`] cannot hold `bandwidth`, `slow-disk`, `preload` or a neighbour, so those lines are
+/// errors here; [`run`](crate::run::run) accepts them.
 pub fn parse(text: &str) -> Result<Schedule, ScheduleError> {
-    let mut schedule = Schedule::default();
+    parse_lines(text, false).map(|(schedule, _)| schedule)
+}
+
+/// Parses a scenario with all kinds of lines.
+pub(crate) fn parse_with_steps(text: &str) -> Result<(Schedule, Steps), ScheduleError> {
+    parse_lines(text, true)
+}
+
+fn parse_lines(text: &str, allows_steps: bool) -> Result<(Schedule, Steps), ScheduleError> {
+    let (mut schedule, mut steps) = (Schedule::default(), Steps::default());
     for (at, line) in text.lines().enumerate() {
-        let words = Tokens::of(line, at + 1);
+        let mut words = Tokens::of(line, at + 1);
         match words.peek() {
             None => {}
             Some("with") => {
@@ -276,12 +292,26 @@ pub fn parse(text: &str) -> Result<Schedule, ScheduleError> {
                 let options = shlex::split(rest).ok_or_else(|| words.here("a quotation mark is not closed"))?;
                 schedule.options.extend(options);
             }
-            Some("at") => schedule.faults.push(fault(words)?),
+            Some("preload") => steps.preload_bytes = steps.preload_bytes.saturating_add(steps::parse_preload(words)?),
+            Some("at") => {
+                words.next();
+                let begins = words.time("a time, as in `at 10s`")?;
+                match steps::parse(&mut words, begins)? {
+                    Some(step) => steps.timed.push(step),
+                    None => schedule.faults.push(fault(words, begins)?),
+                }
+            }
             Some(other) => {
-                return Err(words.here(format!("'{other}' does not begin a line: use `at TIME ...` or `with OPTIONS`")));
+                return Err(words.here(format!(
+                    "'{other}' does not begin a line: use `at TIME ...`, `with OPTIONS` or `preload SIZE`"
+                )));
             }
         }
-        if schedule.faults.len() > FAULTS_MAX {
+        if !allows_steps && !steps.is_empty() {
+            let message = "only `tidewater bench run` and `levels` support this line".to_owned();
+            return Err(ScheduleError { line: at + 1, column: 1, message });
+        }
+        if schedule.faults.len() + steps.timed.len() > FAULTS_MAX {
             return Err(ScheduleError {
                 line: at + 1,
                 column: 1,
@@ -290,12 +320,11 @@ pub fn parse(text: &str) -> Result<Schedule, ScheduleError> {
         }
     }
     schedule.faults.sort_by_key(|fault| fault.at);
-    Ok(schedule)
+    steps.timed.sort_by_key(|step| step.at);
+    Ok((schedule, steps))
 }
 
-fn fault(mut words: Tokens) -> Result<Fault, ScheduleError> {
-    words.next();
-    let at = words.time("a time, as in `at 10s`")?;
+fn fault(mut words: Tokens, at: Duration) -> Result<Fault, ScheduleError> {
     let begins = words.column();
     let action = match words.peek() {
         Some("partition") => {
@@ -361,13 +390,8 @@ fn fault(mut words: Tokens) -> Result<Fault, ScheduleError> {
         Some("for") if action.resizes() => {
             return Err(words.here("a layout change has no duration; it lasts until the cluster is stable"));
         }
-        Some("for") => {
-            words.next();
-            Some(words.time("a duration, as in `for 20s`")?)
-        }
-        _ => None,
+        _ => words.duration_and_end()?,
     };
-    words.expect_end(if lasts.is_some() { "the end of the line" } else { "`for TIME` or the end of the line" })?;
     Ok(Fault { at, lasts, action, text })
 }
 

@@ -1,6 +1,6 @@
 //! The cluster's health over time. A request is attributed to the state at its due time, however late the reply comes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
@@ -12,6 +12,16 @@ const FAULT_NAMES_MAX: usize = 12;
 
 /// Pairs of node names.
 pub(crate) type Links = BTreeSet<(String, String)>;
+
+/// The time of a request relative to a scenario's neighbours.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Company {
+    /// It ended before the first neighbour began.
+    Before,
+    During,
+    /// It came after a neighbour and overlapped none, so it may still have paid for deferred work.
+    After,
+}
 
 /// A timeline of health states, written by the fault player and read by all workers.
 #[derive(Debug)]
@@ -28,12 +38,14 @@ pub struct History {
     events: RwLock<Vec<Event>>,
     /// Each node with each peer that it considered down, at the latest poll to which a node replied.
     down_links: RwLock<Links>,
+    /// The time span of each neighbour, by the index of its step. An active one ends at `u64::MAX`.
+    neighbours: RwLock<BTreeMap<usize, Range<u64>>>,
 }
 
 impl Default for History {
     fn default() -> Self {
-        let (changes, faults, backlog, events, down_links) = Default::default();
-        Self { states: RwLock::new(vec![(0, Health::Calm)]), changes, faults, backlog, events, down_links }
+        let (changes, faults, backlog, events, down_links, neighbours) = Default::default();
+        Self { states: RwLock::new(vec![(0, Health::Calm)]), changes, faults, backlog, events, down_links, neighbours }
     }
 }
 
@@ -90,6 +102,26 @@ impl History {
 
     pub(crate) fn down_links(&self) -> Links {
         self.down_links.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn begin_neighbour(&self, step: usize, now_us: u64) {
+        self.neighbours.write().unwrap_or_else(PoisonError::into_inner).insert(step, now_us..u64::MAX);
+    }
+
+    /// Does nothing if the step is not a neighbour.
+    pub(crate) fn end_neighbour(&self, step: usize, now_us: u64) {
+        if let Some(span) = self.neighbours.write().unwrap_or_else(PoisonError::into_inner).get_mut(&step) {
+            span.end = now_us;
+        }
+    }
+
+    /// Classifies a request that was due at `since_us` and has just ended.
+    pub(crate) fn company_since(&self, since_us: u64) -> Company {
+        match self.neighbours.read().unwrap_or_else(PoisonError::into_inner).values().map(|span| span.end).max() {
+            None => Company::Before,
+            Some(end_us) if since_us < end_us => Company::During,
+            Some(_) => Company::After,
+        }
     }
 
     pub fn begin_change(&self, now_us: u64) {
@@ -176,5 +208,16 @@ mod tests {
         history.begin_change(30);
         assert_eq!([9, 10, 20, 99].map(|at_us| history.change_at(at_us)), [None, Some(0), None, Some(1)]);
         assert_eq!(history.changes_within(15..40), [(0, 15..20), (1, 30..40)]);
+    }
+
+    #[test]
+    fn a_request_counts_with_the_neighbours_if_it_overlaps_one() {
+        let history = History::default();
+        history.end_neighbour(0, 5);
+        assert_eq!(history.company_since(0), Company::Before);
+        history.begin_neighbour(1, 10);
+        assert_eq!([9, 99].map(|at_us| history.company_since(at_us)), [Company::During; 2]);
+        history.end_neighbour(1, 20);
+        assert_eq!([19, 20].map(|at_us| history.company_since(at_us)), [Company::During, Company::After]);
     }
 }

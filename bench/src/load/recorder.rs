@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use hdrhistogram::Histogram;
 
 use super::events::EventCounts;
+use super::history::Company;
 use super::side_counts::SideCounts;
 use super::workload::{Kind, Label};
 use crate::check::tally::Tally;
-use crate::results::{Health, HealthFigures, Latency, Limits, Operation, Receipts, Slice};
+use crate::results::{Health, HealthFigures, Latency, Limits, NeighbourFigures, Operation, Receipts, Requests, Slice};
 use crate::target::ReceiptSummary;
 
 /// Longer latencies are recorded as this value.
@@ -105,6 +106,12 @@ impl Outcomes {
         self.histogram.add(&other.histogram).expect("the same bounds");
         self.errors += other.errors;
     }
+
+    pub fn requests(&self) -> Requests {
+        let answered = self.histogram.len();
+        let [p50_us, p99_us] = [0.5, 0.99].map(|at| (answered > 0).then(|| self.histogram.value_at_quantile(at)));
+        Requests { sent: answered + self.errors, answered, p50_us, p99_us }
+    }
 }
 
 impl Default for Outcomes {
@@ -129,6 +136,8 @@ pub struct Recorder {
     kinds: Vec<PerKind>,
     by_health: [Outcomes; Health::ALL.len()],
     by_change: Vec<Outcomes>,
+    /// Indexed by [`Company`].
+    by_company: [Outcomes; 3],
 }
 
 impl Recorder {
@@ -181,6 +190,27 @@ impl Recorder {
         self.by_change.get(change).map(|one| (latency(&one.histogram), one.errors)).unwrap_or_default()
     }
 
+    /// Also counts a request for its time relative to the neighbours. `took_us` is `None` if it failed.
+    pub(super) fn in_company(&mut self, company: Company, took_us: Option<u64>) {
+        let outcomes = &mut self.by_company[company as usize];
+        match took_us {
+            Some(took_us) => outcomes.histogram.saturating_record(took_us.max(1)),
+            None => outcomes.errors += 1,
+        }
+    }
+
+    /// Returns those figures of the neighbours that describe the load's requests.
+    pub(crate) fn beside_neighbours(&self) -> NeighbourFigures {
+        let [without, with] = [Company::Before, Company::During].map(|at| self.by_company[at as usize].requests());
+        NeighbourFigures {
+            failed: self.by_company.iter().map(|outcomes| outcomes.errors).sum(),
+            p99_ratio: with.p99_us.zip(without.p99_us).map(|(with, without)| with as f64 / without as f64),
+            without,
+            with,
+            ..NeighbourFigures::default()
+        }
+    }
+
     pub fn add(&mut self, other: &Self) {
         self.tally.add(&other.tally);
         self.by_change.resize_with(self.by_change.len().max(other.by_change.len()), Outcomes::default);
@@ -188,6 +218,7 @@ impl Recorder {
         for (mine, other) in self.by_health.iter_mut().zip(&other.by_health).chain(changes) {
             mine.add(other);
         }
+        self.by_company.iter_mut().zip(&other.by_company).for_each(|(mine, other)| mine.add(other));
         self.sides.add(&other.sides);
         self.events.add(&other.events);
         other.errors_by_second.iter().for_each(|(at, errors)| *self.errors_by_second.entry(*at).or_default() += errors);

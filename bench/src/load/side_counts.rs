@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::clients::Clients;
 use super::history::History;
 use super::recorder::Outcomes;
-use crate::results::{Health, Requests, SideFigures, StaleReads};
+use crate::results::{Health, SideFigures, StaleReads};
 
 /// The faults that were active, if any.
 type Faults = Option<Arc<str>>;
@@ -37,11 +37,7 @@ impl Counts {
     }
 
     fn figures(&self, health: Health, faults: Faults, side: Option<String>) -> SideFigures {
-        let [reads, writes] = [&self.reads, &self.writes].map(|Outcomes { histogram, errors }| {
-            let answered = histogram.len();
-            let [p50_us, p99_us] = [0.5, 0.99].map(|at| (answered > 0).then(|| histogram.value_at_quantile(at)));
-            Requests { sent: answered + errors, answered, p50_us, p99_us }
-        });
+        let (reads, writes) = (self.reads.requests(), self.writes.requests());
         SideFigures { side, health, fault: faults.as_deref().map(String::from), reads, writes, stale: self.stale }
     }
 }

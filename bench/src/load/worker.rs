@@ -171,6 +171,7 @@ impl<T: Target> Worker<T> {
                 Ok(()) => outcomes.histogram.saturating_record(took_us.max(1)),
                 Err(_) => outcomes.errors += 1,
             }
+            recorder.in_company(self.world.health.company_since(intended_us), told.is_ok().then_some(took_us));
             if told.is_err() {
                 *recorder.errors_by_second.entry((intended_us - measured_from) / 1_000_000).or_default() += 1;
             }

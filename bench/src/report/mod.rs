@@ -18,6 +18,7 @@ pub mod live;
 mod matching;
 #[doc(hidden)]
 pub mod matrix;
+mod neighbours;
 pub(crate) mod page;
 pub(crate) mod plot;
 mod sheets;

@@ -9,6 +9,7 @@ use super::facts::{self, Fact};
 use super::figures::{self, Figure};
 use super::format;
 use super::matching;
+use super::neighbours;
 use super::sides;
 use super::summary::asked;
 use super::table::Table;
@@ -57,6 +58,13 @@ pub(super) fn page(runs: &[Run], labels: &[String]) -> String {
                     h2 { "Sides" @if runs.len() > 1 { ": " (label) } }
                     (table.html())
                     p class="note" { (sides::NOTE) }
+                }
+            }
+            @if let Some(figures) = &run.details.neighbours {
+                section {
+                    h2 { "Neighbours" @if runs.len() > 1 { ": " (label) } }
+                    (neighbours::table(figures).html())
+                    p class="note" { (neighbours::NOTE) }
                 }
             }
             @if let Some(table) = anomalies::table(&run.details.anomalies) {

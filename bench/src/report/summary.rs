@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use super::table::Table;
 use super::verdict::Verdict;
-use super::{anomalies, changes, events, facts, format, sides};
+use super::{anomalies, changes, events, facts, format, neighbours, sides};
 use crate::results::{Health, Latency, Results, Run, Setting};
 
 /// Maximum entries in each list, such as error causes or recoveries. The HTML report has more.
@@ -25,6 +25,7 @@ pub fn run_summary(run: &Run) -> String {
     text.extend(anomalies::table(&run.details.anomalies).map(|table| table.text() + "\n"));
     text.extend(sides::of_run(&run.details).map(|table| table.text() + "\n"));
     text.extend(events::text(&run.details.events).map(|table| table + "\n"));
+    text.extend(run.details.neighbours.iter().map(|figures| neighbours::table(figures).text() + "\n"));
     staleness(&mut text, results);
     layout_changes(&mut text, results);
     healing(&mut text, results);
