@@ -100,6 +100,19 @@ pub trait Backend: Clone + Send + Sync + 'static {
         self.as_handle().map(Handle::as_member)
     }
 
+    /// Like [`Backend::member`], even if requests must not bypass this backend.
+    #[doc(hidden)]
+    #[expect(private_interfaces, reason = "only this crate has members")]
+    fn node(&self) -> Option<&dyn Member> {
+        self.member()
+    }
+
+    /// Returns true if the requests run under the locks of a transaction or script.
+    #[doc(hidden)]
+    fn holds_keys(&self) -> bool {
+        false
+    }
+
     /// Returns the node's access rules. A mock has only the user `default`, with every right.
     #[doc(hidden)]
     fn access(&self) -> Access {

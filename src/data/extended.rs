@@ -37,6 +37,8 @@ impl Tag {
     pub const STEP: Self = Self(6);
     /// An operation on a consumer group, or a stream's reply that has several parts.
     pub const STREAM: Self = Self(7);
+    /// A removal that may run in steps, or one of those steps (`wire::carriers::step_role`).
+    pub const STEP_ROLE: Self = Self(8);
 }
 
 /// What an extended operation may do to its key.

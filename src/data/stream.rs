@@ -122,6 +122,11 @@ pub(crate) struct Trim {
     pub limit: u64,
 }
 
+impl Trim {
+    /// The most entries that one request of an approximate trim removes by default: the last multiple of 100 within a step's budget.
+    pub(crate) const APPROXIMATE_PAGE: u64 = 1_000;
+}
+
 /// The entries from `low` to `high`, both included: the `count` IDs that are nearest to the end `from`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Span {

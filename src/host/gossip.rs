@@ -194,7 +194,9 @@ pub async fn run(
 
 fn condition(membership: &Membership, handle: &Handle, peers: &Peers) -> Condition {
     let view = handle.view();
-    let nearest_us = view.up_members().filter_map(|member| peers.path(member.id)).map(|path| path.round_trip_us).min();
+    let paths = view.up_members().filter_map(|member| peers.path(member.id));
+    let own_us = handle.as_member().health().own_delay().delay_us(clock::mono_us());
+    let nearest_us = paths.map(|path| path.round_trip_us + own_us).min();
     Condition {
         generation: membership.generation(),
         is_catching_up: handle.catching_up_with(Members::Up).is_some(),

@@ -3,7 +3,7 @@
 //! A delete lists the dots of every entry it observed, so that concurrent additions survive. For a very large set or
 //! hash that list exceeds the message size, and reading it would block the lane, so the coordinator refuses the delete.
 //! This module then removes the entries page by page at the requested consistency levels, and finally deletes the
-//! remainder. Readers may see a partly emptied collection, and entries added meanwhile may survive.
+//! remainder. Unless the caller holds the key, readers may see a partly emptied collection, and entries added meanwhile may survive.
 //!
 //! If the client can retry, one live entry stays until the last step, which has the client's operation ID. A retry thus finds
 //! either that entry or that ID, and never reports that the key was absent.
@@ -19,10 +19,10 @@ use crate::host::clock;
 use crate::host::handle::Handle;
 use crate::ring::capability::Capability;
 use crate::wire::carriers::op::finish_delete;
-use crate::wire::message::Collection;
+use crate::wire::message::{Collection, STEP_ROWS};
 
 /// The number of members or fields in a page. A page's removal is one mutation, whose rows each owner reads with one scan.
-const PAGE_PLACES: u32 = 2_048;
+const PAGE_PLACES: u32 = STEP_ROWS as u32;
 
 /// Runs the steps of a multi-step operation, one request at a time.
 pub trait StepExecutor: Sync {

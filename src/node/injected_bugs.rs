@@ -301,6 +301,8 @@ injected_bugs! {
     MinorityDotsListed = 343, "minority_dots_listed": "the feed lists a write only once a majority of the owners hold it";
     FingerprintsIgnored = 344, "fingerprints_ignored": "the feed resets a partition whose serial positions have repeated";
     ExpiriesUnconfirmed = 483, "expiries_unconfirmed": "an owner announces an expiry only if a majority shows the key as absent";
+    WalksUnrehearsed = 720, "walks_unrehearsed": "the rows of a request are loaded before its lane runs it";
+    RemovalsUnsplit = 721, "removals_unsplit": "a long removal runs in steps of a limited number of rows";
     CrashesTrusted = 712, "crashes_trusted": "after an unclean stop, an owner counts only once it has heard all other owners";
     StopsTrustedAlone = 713, "stops_trusted_alone": "after a long orderly stop, an owner counts only once it has heard a majority";
 }

@@ -100,6 +100,7 @@ capabilities! {
         RecordedReplies: "The reply to a write whose ID a node has chosen is in the record of that ID or in a string, and needs no message.",
         BundledPops: "A bundle can pop, and its driver recovers the elements if the outcome is unknown.",
         WholeBundles: "A bundle's writes travel in one message, so a bundle can move data and run any commands of a transaction.",
+        SteppedRemovals: "A long removal runs in steps, while every owner holds its key.",
         FeedSurveys: "A call of the change feed first asks every member for a summary of its dots.",
         FoldedCursors: "A cursor of the change feed replaces the dots of ended incarnations by a digest.",
     }

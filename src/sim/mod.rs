@@ -19,6 +19,7 @@
 //! Threads, QUIC, RocksDB and the membership protocol are not simulated; they have their own tests. See
 //! `docs/design/simulator.md`.
 
+mod cache;
 pub mod check;
 pub mod disk;
 pub(crate) mod exemption;

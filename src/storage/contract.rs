@@ -240,6 +240,18 @@ pub trait Storage {
         true
     }
 
+    /// Scans a range as far as the engine's cache has its entries. Returns false if it has stopped at one that is missing.
+    #[doc(hidden)]
+    fn scan_cached(&self, range: &Extent, visit: Visitor) -> Result<bool, StoreError> {
+        range.scan(self, visit).map(|()| true)
+    }
+
+    /// Announces a series of reads, so that a rehearsal finds all their missing entries at once. Only a rehearsal uses `extents`.
+    #[doc(hidden)]
+    fn expect(&self, _extents: &mut dyn Iterator<Item = Extent>) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Loads `extent` into the engine's cache, without making other threads wait.
     #[doc(hidden)]
     fn prefetch(&self, _extent: &Extent) {}
@@ -359,6 +371,12 @@ macro_rules! forward_storage {
             }
             fn is_cached(&self, extent: &Extent) -> bool {
                 (**self).is_cached(extent)
+            }
+            fn scan_cached(&self, range: &Extent, visit: Visitor) -> Result<bool, StoreError> {
+                (**self).scan_cached(range, visit)
+            }
+            fn expect(&self, extents: &mut dyn Iterator<Item = Extent>) -> Result<(), StoreError> {
+                (**self).expect(extents)
             }
             fn prefetch(&self, extent: &Extent) {
                 (**self).prefetch(extent)

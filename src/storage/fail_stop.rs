@@ -112,6 +112,10 @@ impl<S: Storage> Storage for FailStop<S> {
         self.cause.get().is_some() || self.storage.is_cached(extent)
     }
 
+    fn scan_cached(&self, range: &Extent, visit: Visitor) -> Result<bool, StoreError> {
+        self.guard(|storage| storage.scan_cached(range, visit))
+    }
+
     fn prefetch(&self, extent: &Extent) {
         if self.cause.get().is_none() {
             self.storage.prefetch(extent);

@@ -10,7 +10,7 @@
 //!
 //! - `contract`: the [`Storage`] trait, its types and the guarantees that every engine gives.
 //! - `bulk`: loads sorted keys and values as whole tables.
-//! - `caching`: prefetches, and scans that leave the engine's cache alone.
+//! - `caching`: rehearsals, prefetches, and scans that leave the engine's cache alone.
 //! - `overlay`: lets a batch read its own writes before they are committed.
 //! - `fail_stop`: stops the store at its first error.
 //! - `damage`: keeps a corrupt store stopped across restarts.
@@ -48,7 +48,7 @@ pub(crate) use bulk::Pairs;
 pub use bulk::{Staging, Tables};
 #[doc(hidden)]
 pub use caching::Extent;
-pub(crate) use caching::SinglePass;
+pub(crate) use caching::{Reuse, Rounds, SinglePass};
 pub(crate) use contract::Visitor;
 pub use contract::{Batch, MAX_BATCH_BYTES, Op, SharedStorage, Space, Storage, StoreError, prefix_end};
 pub(crate) use damage::{DamageMarker, survives_restart};

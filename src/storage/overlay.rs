@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
+use super::caching::{CachedOnly, Extent};
 use super::contract::{Batch, Space, Storage, StoreError, Visitor};
 use super::memory::within;
 
@@ -278,6 +279,29 @@ impl<'a, S: Storage + ?Sized> Overlay<'a, S> {
             Some(old) => self.bytes -= old.map_or(0, |old| old.len()),
             None => self.bytes += key_len,
         }
+    }
+}
+
+impl<'a> Overlay<'a, dyn Storage + 'a> {
+    /// Runs `read` on the buffered writes and the cached part of the store, and returns the entries that it has lacked.
+    ///
+    /// Any other error recurs in the real read.
+    pub(crate) fn rehearse(
+        &mut self,
+        read: impl for<'b> FnOnce(&Overlay<'b, dyn Storage + 'b>) -> Result<(), StoreError>,
+    ) -> Vec<Extent> {
+        let cached = CachedOnly { store: self.store, missing: Default::default() };
+        let buffered = Buffered { spaces: std::mem::take(&mut self.spaces), bytes: self.bytes };
+        let view = Overlay::resume(&cached as &dyn Storage, buffered);
+        drop(read(&view));
+        self.spaces = view.suspend().spaces;
+        cached.missing.into_inner()
+    }
+
+    /// Announces a series of reads (see [`Storage::expect`]).
+    #[inline]
+    pub(crate) fn expect(&self, extents: impl IntoIterator<Item = Extent>) -> Result<(), StoreError> {
+        self.store.expect(&mut extents.into_iter())
     }
 }
 

@@ -95,6 +95,10 @@ impl Storage for SlowDisk {
         self.storage.is_cached(extent)
     }
 
+    fn scan_cached(&self, range: &Extent, visit: Visitor) -> Result<bool, StoreError> {
+        self.storage.scan_cached(range, visit)
+    }
+
     fn prefetch(&self, extent: &Extent) {
         self.read(|| self.storage.prefetch(extent));
     }

@@ -11,7 +11,7 @@ use crate::data::op::{Key, Op, Reply, RequestError};
 
 /// The most requests that one bundle runs.
 pub(crate) const COMMANDS_MAX: usize = 256;
-/// The most bytes that one bundle carries, and the most that it reads and writes at its owner.
+/// The most bytes that one bundle carries, and the most that it reads and writes at its owner besides strings.
 pub(crate) const BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

@@ -483,6 +483,8 @@ impl Collection {
 
 /// The maximum number of cursor positions, and so roughly of members or fields, in a page.
 pub const PAGE_PLACES: u32 = 10_000;
+/// The budget of one step of a lane: the most rows that a read phase of a walk lists, and that a step of a long removal removes.
+pub(crate) const STEP_ROWS: usize = 1_024;
 /// A page ends once its rows reach this size in bytes.
 pub const PAGE_BYTES: usize = 1 << 20;
 

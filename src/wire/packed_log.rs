@@ -91,6 +91,11 @@ impl PackedLog {
         entries.into_iter().filter_map(whole).collect()
     }
 
+    /// Returns the distinct rows of the entries, with their keys.
+    pub(crate) fn rows(&self) -> impl Iterator<Item = (&Key, &[(Path, Option<Row>)])> {
+        self.places.iter().map(|place| (&place.key, &place.rows[..]))
+    }
+
     pub fn len(&self) -> usize {
         self.entries.len()
     }

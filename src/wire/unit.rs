@@ -91,6 +91,9 @@ pub(crate) enum Action {
     Propose { unit: u64 },
     /// Reports the highest of the stamps that the owners have proposed.
     Stamp { lock_id: LockId, stamp: u64 },
+    /// Like `Lock`, at the owner that the ID names, so that this owner coordinates no other request for the key either. Needs cluster
+    /// version 10.
+    Hold(LockId),
 }
 
 impl Action {
@@ -102,7 +105,7 @@ impl Action {
                 Some(*lock_id)
             }
             Action::Step { lock_id, .. } | Action::Defer(lock_id) | Action::Settle { lock_id, .. } => Some(*lock_id),
-            Action::Take { lock_id, .. } | Action::Stamp { lock_id, .. } => Some(*lock_id),
+            Action::Take { lock_id, .. } | Action::Stamp { lock_id, .. } | Action::Hold(lock_id) => Some(*lock_id),
             Action::Bundle(bundle) => match bundle.turn {
                 Turn::Free { probe } => probe,
                 Turn::Held { lock_id, .. } => Some(lock_id),

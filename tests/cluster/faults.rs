@@ -152,6 +152,26 @@ fn clock_pause_kill_and_wipe_faults_take_effect() {
 }
 
 #[test]
+fn an_owner_yields_for_as_long_as_its_disk_is_slow() {
+    run_test(LONGEST, async {
+        let cluster = Cluster::start_with_faults(3).await;
+        let client = cluster.client().await.within(WAIT_MAX);
+        let until_yielding = async |expected: u64| {
+            let has_changed = async || {
+                client.set("key", "value").await.expect("all nodes are up");
+                cluster.metric(3, "yielding").await == expected
+            };
+            until("n3 has changed its place", WAIT_MAX, has_changed).await;
+        };
+        until_yielding(0).await;
+        cluster.run("faults slow-disk n3 --write 200ms").await.expect(0);
+        until_yielding(1).await;
+        cluster.run("faults heal").await.expect(0);
+        until_yielding(0).await;
+    });
+}
+
+#[test]
 fn bandwidth_and_slow_disk_delay_writes_until_they_end() {
     run_test(LONGEST, async {
         let cluster = Cluster::start_with_faults(2).await;

@@ -1,7 +1,7 @@
 //! Tests the checkers: each injected bug must be detected within a bounded number of seeds.
 //!
 //! Each line of `detecting_seeds.txt` names a bug, the plan to search, and a seed that detects the bug and is tried first.
-//! The plan is an aim, or `redis` if a Redis client must notice the bug. A protocol change alters every trace, so a test may
+//! The plan is an aim, `swarm`, or `redis` if a Redis client must notice the bug. A protocol change alters every trace, so a test may
 //! have to search again. It then writes the new seed to that file, which belongs in the same commit as the change.
 
 use std::fs;
@@ -82,6 +82,7 @@ const DETECTED_BY_SCRIPT: &[InjectedBug] = &[
 #[derive(Clone, Copy, PartialEq)]
 enum Plan {
     Aimed(Aim),
+    Swarm,
     Redis,
 }
 
@@ -89,6 +90,7 @@ impl Plan {
     fn name(self) -> &'static str {
         match self {
             Plan::Aimed(aim) => aim.name(),
+            Plan::Swarm => "swarm",
             Plan::Redis => "redis",
         }
     }
@@ -97,6 +99,7 @@ impl Plan {
         let options = SimOptions { planted, ..SimOptions::default() };
         match self {
             Plan::Aimed(aim) => sim::run(seed, &SimOptions { aim, ..options }).violation,
+            Plan::Swarm => sim::run_swarm(seed, &options).violation,
             Plan::Redis => sim::run_redis(seed, &options).violation,
         }
     }
@@ -115,7 +118,11 @@ impl Search {
         let [bug, plan, seed] = Vec::from_iter(line.split_whitespace())[..] else { return None };
         Some(Self {
             bug: InjectedBug::ALL.into_iter().find(|known| known.name() == bug)?,
-            plan: Aim::ALL.into_iter().map(Plan::Aimed).chain([Plan::Redis]).find(|known| known.name() == plan)?,
+            plan: Aim::ALL
+                .into_iter()
+                .map(Plan::Aimed)
+                .chain([Plan::Swarm, Plan::Redis])
+                .find(|known| known.name() == plan)?,
             first_seed: seed.parse().ok()?,
         })
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use crate::api::backend::{Backend, Capabilities};
-use crate::api::resp::keys::{key_scan, paged_read};
+use crate::api::resp::keys::{key_scan, long_removal, paged_read};
 use crate::api::resp::limits::budget::{self, Budget};
 use crate::api::resp::plan::{Many, Part, Plan, RequestOptions};
 use crate::api::resp::protocol::frame::Frame;
@@ -283,7 +283,7 @@ async fn submit_all<B: Backend>(
     answers
 }
 
-/// Like [`submit_all`], but as one call. Returns the deletes that have changed nothing because they need pages.
+/// Like [`submit_all`], but as one call. Returns the removals that have changed nothing because they need pages.
 async fn submit_call<B: Backend>(
     (backend, node): (&B, &dyn Member),
     parts: Vec<(usize, (Key, Op))>,
@@ -293,8 +293,8 @@ async fn submit_call<B: Backend>(
 ) -> Vec<(usize, (Key, Op))> {
     let call = Call::new(parts.len().min(PARTS_AT_ONCE), budget.hung_up.clone());
     let (mut parts, mut in_flight, mut paged) = (parts.into_iter().peekable(), 0_usize, Vec::new());
-    // The index of each write, with its key if it is a delete.
-    let mut writes: Vec<(usize, Option<Key>)> = Vec::new();
+    // The index of each write, with its key and operation if it may need pages.
+    let mut writes: Vec<(usize, Option<(Key, Op)>)> = Vec::new();
     while !budget.is_spent() {
         let mut requests = Vec::with_capacity(parts.len().min(PARTS_AT_ONCE - in_flight));
         while let Some((at, (key, op))) =
@@ -305,10 +305,14 @@ async fn submit_call<B: Backend>(
                 answers.push((at, response));
                 continue;
             }
-            if !op.is_read() {
-                writes.push((at, matches!(op, Op::Delete).then(|| key.clone())));
+            let mut request = request(backend, key, op, terms, number);
+            if long_removal::applies(&request.op) {
+                writes.push((at, Some((request.key.clone(), request.op.clone()))));
+                request = long_removal::as_whole(backend, request);
+            } else if !request.op.is_read() {
+                writes.push((at, None));
             }
-            requests.push((request(backend, key, op, terms, number), call.part(at)));
+            requests.push((request, call.part(at)));
             in_flight += 1;
         }
         if in_flight == 0 {
@@ -324,8 +328,8 @@ async fn submit_call<B: Backend>(
             let write = writes.binary_search_by_key(&at, |(at, _)| *at).ok().map(|found| writes[found].1.take());
             let response = response.unwrap_or_else(|| node.lost(write.is_some()));
             match (&response.result, write) {
-                (Err(RequestError::CollectionTooLarge { .. }), Some(Some(key))) => {
-                    paged.push((at, (key, Op::Delete)));
+                (Err(RequestError::CollectionTooLarge { .. }), Some(Some(removal))) => {
+                    paged.push((at, removal));
                     continue;
                 }
                 // Only reads are charged: the result of a write must reach the client however large it is.

@@ -259,7 +259,7 @@ impl Lane {
         overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
-        if let Some(miss) = self.find_miss(Some(&request.key), |shard| shard.replica().request_extents(&request)) {
+        if let Some(miss) = self.find_request_miss(now, &request, overlay) {
             self.park(miss, Waiting::Request(request, Requester::of_part(part, in_flight)), 0);
             return Ok(());
         }

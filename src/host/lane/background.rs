@@ -10,7 +10,7 @@ use crate::host::clock;
 use crate::host::scheduler::Scheduler;
 use crate::node::lane;
 use crate::node::repair::{Job, Outcome};
-use crate::node::scheduler::{SliceStep, Work};
+use crate::node::scheduler::Work;
 use crate::storage::{StoreError, Tables};
 
 /// The assumed throughput of the network tasks, including encryption or decryption, in bytes per microsecond. Their CPU
@@ -78,13 +78,14 @@ impl Lane {
     pub(super) async fn run_slice(&mut self, work: Work) {
         let (began_us, mut tables) = (clock::mono_us(), None);
         let (batch, mut out) = self.prepare(|lane, now, overlay, out| {
+            let mut elapsed_us = 0;
             while tables.is_none()
-                && let Some(step) = lane.core.next_step(now.mono_us, work, clock::mono_us() - now.mono_us)
+                && !lane.load_for_step(now, work, overlay)
+                && let Some(step) = lane.core.next_step(now.mono_us, work, elapsed_us)
             {
-                if matches!(step, SliceStep::Own) && lane.load_for_step(work, overlay)? {
-                    break;
-                }
+                lane.end_step(work);
                 lane.core.run_step(now, (work, step), overlay, out)?;
+                elapsed_us = clock::mono_us() - now.mono_us;
                 tables = lane.core.shard.take_tables();
             }
             Ok(())

@@ -59,6 +59,19 @@ impl<T> KeyQueues<T> {
         }
     }
 
+    /// Returns the input that [`KeyQueues::pop`] returns next, if its load has ended.
+    pub(super) fn next_loaded(&self) -> Option<(u64, &T)> {
+        let number = *self.ready.front()?;
+        Some((number, &self.entries.get(&number)?.input))
+    }
+
+    /// Makes the input from [`KeyQueues::next_loaded`] wait for another load.
+    pub(super) fn load_again(&mut self) {
+        if let Some(entry) = self.ready.pop_front().and_then(|number| self.entries.get_mut(&number)) {
+            entry.is_loaded = false;
+        }
+    }
+
     pub(super) fn is_over_limit(&self) -> bool {
         self.entries.len() > INPUTS_MAX || self.bytes > BYTES_MAX
     }

@@ -338,8 +338,11 @@ impl Lane {
         let has_commit = batch.as_ref().is_ok_and(|batch| !batch.is_empty());
         let result = self.commit(batch).await;
         self.conclude(result, &mut out);
+        let committed_us = if has_commit { clock::mono_us() } else { prepared_us };
+        if has_commit {
+            self.core.shard.health_board().own_delay().record(self.began_us, committed_us);
+        }
         if let Some(observer) = &mut self.observer {
-            let committed_us = if has_commit { clock::mono_us() } else { prepared_us };
             observer.record_batch(BatchTime { began_us: self.began_us, prepared_us, committed_us });
         }
         self.flush(out);
@@ -460,8 +463,9 @@ impl Lane {
                 // A part that must wait for the disk leaves its batch.
                 batch.retain_parts(|part| {
                     let miss = self.find_writes_miss(part.partition(), part.writes, |lane, write| {
-                        let key = Some(&write.delta.key);
-                        lane.find_miss(key, |shard| shard.replica().message_extents(&write.alone(first).body))
+                        lane.find_miss(Some(&write.delta.key), overlay, |shard, cached| {
+                            shard.rehearse_body(now, write.partition, &write.alone(first).body, cached)
+                        })
                     });
                     let Some(miss) = miss else { return true };
                     let alone = Received { from, epoch, arrived_us, message: part.alone() };
@@ -469,7 +473,7 @@ impl Lane {
                     self.park(miss, Waiting::Message(alone, None), std::mem::take(&mut frame_bytes).max(bytes));
                     false
                 });
-            } else if let Some(miss) = self.find_message_miss(&received.message) {
+            } else if let Some(miss) = self.find_message_miss(now, &received.message, overlay) {
                 let input = Waiting::Message(received, incoming.traced.clone());
                 self.park(miss, input, std::mem::take(&mut frame_bytes).max(bytes_each));
                 continue;
@@ -521,7 +525,7 @@ impl Lane {
         match input {
             Arrival::Request { request, requester, bytes } => {
                 self.advance_clock(now, requester.reply.arrived_us());
-                match self.find_miss(Some(&request.key), |shard| shard.replica().request_extents(&request)) {
+                match self.find_request_miss(now, &request, overlay) {
                     Some(miss) if !requester.continues_unit() => {
                         self.park(miss, Waiting::Request(request, requester), bytes)
                     }

@@ -1,6 +1,6 @@
 //! Keeps disk reads off the lane: an input whose rows are not cached is parked while a blocking thread loads them.
 //!
-//! The thread only fills the store's cache. The shard then runs the input as if it had arrived late, so a prefetch
+//! The shard finds those rows by rehearsing the input, and again after each load, because one row leads to the next. The thread only fills the store's cache. The shard then runs the input as if it had arrived late, so a prefetch
 //! cannot change a result. Later inputs for the same key wait behind a parked one. While a bundle is parked, all later writes
 //! of its partition wait too: a removal carries earlier removals along, so it could apply one half of a parked `RENAME`.
 //! That queue and those of the keys may overtake each other, as messages on different streams do.
@@ -25,9 +25,8 @@ use crate::node::event::{Event, News, OwnPage, Received};
 use crate::node::replica::Overlay;
 use crate::node::scheduler::{PerWork, Work};
 use crate::node::shard::Shard;
-use crate::storage::{Extent, Storage, StoreError};
+use crate::storage::{Extent, Rounds, Storage, StoreError};
 use crate::wire::message::Body;
-use crate::wire::serial::{SerialBody, Task};
 use crate::wire::shard_message::Message;
 use crate::wire::trace::TracedTicket;
 
@@ -66,12 +65,14 @@ pub(super) enum Loaded {
 }
 
 /// The state of the next step of one kind of background work.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Default)]
 enum StepRows {
+    #[default]
     Unchecked,
-    Loading,
-    /// The step runs without another check, because a small cache may never hold all its rows.
-    Loaded,
+    Loading(Rounds),
+    Loaded(Rounds),
+    /// The step runs without another check.
+    Checked,
 }
 
 /// The reason to park an input.
@@ -85,6 +86,16 @@ impl Miss {
     fn and(mut self, other: Self) -> Self {
         self.extents.extend(other.extents);
         self
+    }
+}
+
+impl Waiting {
+    fn rehearse(&self, shard: &mut Shard, now: Now, overlay: &Overlay) -> Result<(), StoreError> {
+        match self {
+            Self::Request(request, _) => shard.rehearse_request(now, request, overlay),
+            Self::OwnPage(page) => shard.rehearse_scan(now, &page.scan, overlay),
+            Self::Message(received, _) => shard.rehearse_message(now, &received.message, overlay),
+        }
     }
 }
 
@@ -109,6 +120,18 @@ impl Sampler {
         self.slept = self.slept - self.slept / RECENT_LOADS + u32::from(has_slept) * (WHOLE / RECENT_LOADS);
     }
 
+    /// Runs a rehearsal, pays for it, and returns the missing entries.
+    fn check(
+        &mut self,
+        overlay: &mut Overlay,
+        rehearse: impl FnOnce(&Overlay) -> Result<(), StoreError>,
+    ) -> Vec<Extent> {
+        let began_us = clock::mono_us();
+        let missing = overlay.rehearse(rehearse);
+        self.charge(began_us, clock::mono_us() - began_us + if missing.is_empty() { 0 } else { HANDOFF_US });
+        missing
+    }
+
     fn charge(&mut self, now_us: u64, cost_us: u64) {
         if self.waits_for_disk() {
             self.slept -= self.slept / RECENT_CHECKS;
@@ -123,6 +146,8 @@ pub(super) struct Prefetch {
     pub parked: KeyQueues<Waiting>,
     /// The loads that wait for a thread, by the number of their input.
     loads: BTreeMap<u64, Vec<Extent>>,
+    /// The rehearsals of the parked inputs that have had a load.
+    rounds: BTreeMap<u64, Rounds>,
     running: usize,
     steps: PerWork<StepRows>,
     sampler: Sampler,
@@ -136,7 +161,8 @@ impl Prefetch {
             parked: KeyQueues::new(),
             loads: BTreeMap::new(),
             running: 0,
-            steps: [StepRows::Unchecked; Work::ALL.len()],
+            rounds: BTreeMap::new(),
+            steps: Default::default(),
             sampler,
         }
     }
@@ -145,8 +171,8 @@ impl Prefetch {
     pub(super) fn hold_steps(&self, ready_us: &mut PerWork<u64>) {
         ready_us
             .iter_mut()
-            .zip(self.steps)
-            .filter(|(_, rows)| *rows == StepRows::Loading)
+            .zip(&self.steps)
+            .filter(|(_, rows)| matches!(rows, StepRows::Loading(_)))
             .for_each(|(at_us, _)| *at_us = u64::MAX);
     }
 
@@ -168,44 +194,51 @@ impl Lane {
     pub(super) fn find_miss(
         &mut self,
         key: Option<&Key>,
-        predict: impl FnOnce(&mut Shard) -> Vec<Extent>,
+        overlay: &mut Overlay,
+        rehearse: impl FnOnce(&mut Shard, &Overlay) -> Result<(), StoreError>,
     ) -> Option<Miss> {
         let is_checked = self.prefetch.sampler.is_due(self.began_us);
         if !is_checked && self.prefetch.parked.is_empty() || self.core.failure().is_some() {
             return None;
         }
-        let extents = if is_checked { self.uncached(predict) } else { Vec::new() };
+        let (sampler, shard) = (&mut self.prefetch.sampler, &mut self.core.shard);
+        let extents = if is_checked { sampler.check(overlay, |cached| rehearse(shard, cached)) } else { Vec::new() };
         let key = key.map_or(0, key_hash);
         (!extents.is_empty() || self.prefetch.parked.has_key(key)).then_some(Miss { key, extents })
     }
 
-    /// Returns the predicted extents from the first one that is not cached.
-    fn uncached(&mut self, predict: impl FnOnce(&mut Shard) -> Vec<Extent>) -> Vec<Extent> {
-        let began_us = clock::mono_us();
-        let mut extents = predict(&mut self.core.shard);
-        let cached = extents.iter().take_while(|extent| self.shared.store.is_cached(extent)).count();
-        extents.drain(..cached);
-        self.prefetch
-            .sampler
-            .charge(began_us, clock::mono_us() - began_us + if extents.is_empty() { 0 } else { HANDOFF_US });
-        extents
+    /// Like [`Lane::find_miss`], for a client's request.
+    #[inline]
+    pub(super) fn find_request_miss(&mut self, now: Now, request: &Request, overlay: &mut Overlay) -> Option<Miss> {
+        self.find_miss(Some(&request.key), overlay, |shard, cached| shard.rehearse_request(now, request, cached))
     }
 
     /// Starts a load and returns true if the next step of `work` must wait for its rows.
-    pub(super) fn load_for_step(&mut self, work: Work, overlay: &Overlay) -> Result<bool, StoreError> {
-        let rows = std::mem::replace(&mut self.prefetch.steps[work as usize], StepRows::Unchecked);
-        if rows == StepRows::Loaded || !self.prefetch.sampler.is_due(clock::mono_us()) {
-            return Ok(false);
+    pub(super) fn load_for_step(&mut self, now: Now, work: Work, overlay: &mut Overlay) -> bool {
+        let Prefetch { steps, sampler, .. } = &mut self.prefetch;
+        // The check of a step that is not due yet would be outdated when it runs.
+        if !self.core.has_step(now.mono_us, work) {
+            steps[work as usize] = StepRows::Unchecked;
+            return false;
         }
-        let predicted = self.core.shard.step_extents(work, overlay)?;
-        let extents = if predicted.is_empty() { predicted } else { self.uncached(|_| predicted) };
-        if extents.is_empty() {
-            return Ok(false);
+        let mut rounds = match std::mem::replace(&mut steps[work as usize], StepRows::Checked) {
+            StepRows::Unchecked if sampler.is_due(clock::mono_us()) => Rounds::default(),
+            StepRows::Loaded(rounds) => rounds,
+            _ => return false,
+        };
+        let missing = sampler.check(overlay, |cached| self.core.rehearse_step(now, work, cached));
+        if !rounds.advance(&missing) {
+            return false;
         }
+        steps[work as usize] = StepRows::Loading(rounds);
         self.core.shard.count_prefetch();
-        self.prefetch.steps[work as usize] = StepRows::Loading;
-        self.load(Loaded::Step(work), extents);
-        Ok(true)
+        self.load(Loaded::Step(work), missing);
+        true
+    }
+
+    /// Records that the checked step of `work` has run.
+    pub(super) fn end_step(&mut self, work: Work) {
+        self.prefetch.steps[work as usize] = StepRows::Unchecked;
     }
 
     /// Like [`Lane::find_miss`], for one write or all writes of a bundle. `find` returns the miss of each.
@@ -223,41 +256,24 @@ impl Lane {
 
     /// Like [`Lane::find_miss`], for a peer's message.
     #[inline]
-    pub(super) fn find_message_miss(&mut self, message: &Message) -> Option<Miss> {
+    pub(super) fn find_message_miss(&mut self, now: Now, message: &Message, overlay: &mut Overlay) -> Option<Miss> {
+        let partition = message.partition();
         if message.main_body().is_some_and(|body| matches!(body, Body::Replicate { .. } | Body::Repair { .. })) {
-            return self.find_writes_miss(message.partition(), message.data_bodies(), |lane, body| {
+            return self.find_writes_miss(partition, message.data_bodies(), |lane, body| {
                 let key = match body {
                     Body::Replicate { delta, .. } => &delta.key,
                     Body::Repair { key, .. } => key,
                     _ => return None,
                 };
-                lane.find_miss(Some(key), |shard| shard.replica().message_extents(body))
+                lane.find_miss(Some(key), overlay, |shard, cached| shard.rehearse_body(now, partition, body, cached))
             });
         }
-        let Message::Data { message: data, .. } = message else {
-            // The step of a serial unit must not wait, because the unit blocks its partition.
-            let request = match message.serial().and_then(SerialBody::forwarded) {
-                Some(command) => {
-                    if let Task::Single(call) = &command.task {
-                        &call.request
-                    } else {
-                        return None;
-                    }
-                }
-                None => message.forwarded()?,
-            };
-            return self.find_miss(Some(&request.key), |shard| shard.replica().request_extents(request));
+        let key = match message.body() {
+            Some(Body::Read { key, .. }) => Some(key),
+            Some(Body::Scan { .. }) => None,
+            _ => Some(&Shard::request_in(message)?.key),
         };
-        let key = match &data.body {
-            Body::Forward { request, .. } => Some(&request.key),
-            Body::Read { key, .. } => Some(key),
-            Body::Scan { .. } => None,
-            _ => return None,
-        };
-        self.find_miss(key, |shard| match &data.body {
-            Body::Scan { scan, .. } => shard.scan_extents(scan),
-            body => shard.replica().message_extents(body),
-        })
+        self.find_miss(key, overlay, |shard, cached| shard.rehearse_message(now, message, cached))
     }
 
     /// Parks an input that holds about `bytes` of memory.
@@ -267,10 +283,29 @@ impl Lane {
         if extents.is_empty() {
             self.prefetch.parked.mark_loaded(number);
         } else {
-            self.core.shard.count_prefetch();
-            self.prefetch.loads.insert(number, extents);
-            self.start_load();
+            self.prefetch.rounds.entry(number).or_default().advance(&extents);
+            self.queue_load(number, extents);
         }
+    }
+
+    fn queue_load(&mut self, number: u64, extents: Vec<Extent>) {
+        self.core.shard.count_prefetch();
+        self.prefetch.loads.insert(number, extents);
+        self.start_load();
+    }
+
+    /// Rehearses the next loaded input again. Returns true if it now waits for further rows.
+    fn load_further(&mut self, now: Now, overlay: &mut Overlay) -> bool {
+        let Prefetch { parked, rounds, sampler, .. } = &mut self.prefetch;
+        let Some((number, input)) = parked.next_loaded() else { return false };
+        let Some(rounds) = rounds.get_mut(&number).filter(|_| self.core.failure().is_none()) else { return false };
+        let missing = sampler.check(overlay, |cached| input.rehearse(&mut self.core.shard, now, cached));
+        let waits = rounds.advance(&missing);
+        if waits {
+            parked.load_again();
+            self.queue_load(number, missing);
+        }
+        waits
     }
 
     fn start_load(&mut self) {
@@ -295,7 +330,12 @@ impl Lane {
         self.prefetch.running -= 1;
         match of {
             Loaded::Input(number) => self.prefetch.parked.mark_loaded(number),
-            Loaded::Step(work) => self.prefetch.steps[work as usize] = StepRows::Loaded,
+            Loaded::Step(work) => {
+                let rows = &mut self.prefetch.steps[work as usize];
+                if let StepRows::Loading(rounds) = std::mem::take(rows) {
+                    *rows = StepRows::Loaded(rounds);
+                }
+            }
         }
         self.prefetch.sampler.record_load(has_waited);
         self.start_load();
@@ -303,7 +343,7 @@ impl Lane {
 
     /// Runs the parked inputs that are due, within about half of the batch.
     pub(super) fn resume_due(&mut self, now: Now, overlay: &mut Overlay, out: &mut Effects) -> Result<(), StoreError> {
-        while self.resume_one(now, now.mono_us, overlay, out)? {
+        while self.load_further(now, overlay) || self.resume_one(now, now.mono_us, overlay, out)? {
             if self.is_half_full() && !self.prefetch.parked.is_over_limit() {
                 break;
             }
@@ -337,6 +377,7 @@ impl Lane {
     ) -> Result<bool, StoreError> {
         let Some((number, input)) = self.prefetch.parked.pop(due_us) else { return Ok(false) };
         self.prefetch.loads.remove(&number);
+        self.prefetch.rounds.remove(&number);
         self.taken += 1;
         let result = match input {
             Waiting::Request(request, requester) => self.admit_client(now, request, requester, overlay, out),

@@ -38,7 +38,7 @@ impl Lane {
     ) -> Result<(), StoreError> {
         while let Some(page) = self.own_pages.pop_front() {
             self.taken += 1;
-            match self.find_miss(None, |shard| shard.scan_extents(&page.scan)) {
+            match self.find_miss(None, overlay, |shard, cached| shard.rehearse_scan(now, &page.scan, cached)) {
                 Some(miss) => self.park(miss, Waiting::OwnPage(page), 0),
                 None => self.core.handle(now, Event::OwnPage(page), overlay, out)?,
             }

@@ -10,6 +10,7 @@ use crate::data::step::StepOp;
 use crate::data::types::Type;
 use crate::ring::view::View;
 use crate::wire::carriers::op::{carried_type, is_carrier, is_finish_delete, is_flush};
+use crate::wire::carriers::step_role::StepRole;
 
 /// Keys are shortened to this many bytes.
 pub(super) const KEY_BYTES_MAX: usize = 128;
@@ -65,6 +66,9 @@ macro_rules! operations {
         /// Returns the position of the operation's name in [`OP_NAMES`].
         #[inline]
         pub(super) fn op_index(op: &Op) -> usize {
+            if let Some((_, inner)) = StepRole::of(op) {
+                return op_index(&inner);
+            }
             let index = match op {
                 _ if is_carrier(op) => match carried_type(op) {
                     Some(Type::SortedSet) => OpIndex::SortedSet,

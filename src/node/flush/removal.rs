@@ -7,11 +7,12 @@ use crate::data::op::{Key, Reply, Request, RequestError, Response};
 use crate::data::terms::Terms;
 use crate::node::event::ClientRequest;
 use crate::node::io::RequestTicket;
+use crate::wire::message::STEP_ROWS;
 use crate::wire::unit::{Action, Envelope};
 
 pub(super) const ALL_PARTS: &[KeyPart] = &[KeyPart::Members, KeyPart::Fields, KeyPart::Rest];
 /// The most members or fields that one request removes.
-const PAGE_ENTRIES: u32 = 2_048;
+const PAGE_ENTRIES: u32 = STEP_ROWS as u32;
 
 /// The options of a removal's requests.
 #[derive(Clone, PartialEq, Default)]

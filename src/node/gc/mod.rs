@@ -14,7 +14,7 @@ use crate::node::repair::Repair;
 use crate::node::replica::gc::Position;
 use crate::node::replica::{Overlay, Replica};
 use crate::ring::view::View;
-use crate::storage::{Extent, StoreError};
+use crate::storage::StoreError;
 use crate::wire::message::{Answer, Body, Fence, Question, Ticket};
 
 use crate::node::io::ShardOptions;
@@ -289,10 +289,10 @@ impl Gc {
         }
     }
 
-    /// Returns the rows that the next step of the collector is going to read.
-    pub fn extents(&self, replica: &Replica, overlay: &Overlay) -> Result<Vec<Extent>, StoreError> {
-        let Some((partition, cut, position)) = &self.collecting else { return Ok(Vec::new()) };
-        replica.collection_extents(overlay, *partition, cut, position)
+    /// Rehearses the next step of the collector.
+    pub fn rehearse(&self, replica: &Replica, overlay: &Overlay) -> Result<(), StoreError> {
+        let Some((partition, cut, position)) = &self.collecting else { return Ok(()) };
+        replica.rehearse_collection(overlay, *partition, cut, position)
     }
 
     /// Runs one bounded step of the garbage collector and schedules the next.

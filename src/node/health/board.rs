@@ -1,9 +1,10 @@
-//! Shows a node's frontends and shards which peers any shard finds unresponsive.
+//! Shows a node's frontends and shards which peers any shard finds unresponsive, and how slow the node itself is.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use super::own_delay::OwnDelay;
 use crate::data::id::NodeId;
 
 /// A shard takes the lock only when a finding changes.
@@ -16,9 +17,14 @@ struct Findings {
     reports: Mutex<BTreeMap<NodeId, usize>>,
     /// The number of reports ever made.
     total: AtomicU64,
+    own_delay: OwnDelay,
 }
 
 impl HealthBoard {
+    pub fn own_delay(&self) -> &OwnDelay {
+        &self.0.own_delay
+    }
+
     /// Returns true if any shard finds the peer unresponsive.
     pub fn is_unresponsive(&self, node: NodeId) -> bool {
         self.reports().contains_key(&node)

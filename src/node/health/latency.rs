@@ -14,7 +14,7 @@ pub(super) const SAMPLE_MAX_US: u64 = 1_000_000;
 /// A 99th percentile above `HIGH_FIRST_US` falls with this time constant, however few answers arrive.
 const DECAY_US: u64 = 4_000_000;
 /// The round trip is the shortest of this many samples, so that one pause does not make a peer slow.
-const SAMPLES: usize = 4;
+pub(super) const SAMPLES: usize = 4;
 /// The most questions that are timed at once. A further one replaces the oldest.
 const TIMED_MAX: usize = 32;
 /// A busy machine prolongs a handshake. Up to this many probes therefore check one that suggests a distant peer.

@@ -12,6 +12,7 @@
 mod board;
 mod latency;
 mod messages;
+mod own_delay;
 
 use std::collections::BTreeMap;
 

@@ -253,6 +253,21 @@ impl Lane {
         self.backlog.next_step(work, now_us, elapsed_us, is_own_due)
     }
 
+    /// Returns true if a step of `work` is due.
+    pub fn has_step(&self, now_us: u64, work: Work) -> bool {
+        self.backlog.next_input(work, false).is_some() || self.shard.steps_due_us()[work as usize] <= now_us
+    }
+
+    /// Rehearses the next step of `work`, if one is due.
+    pub fn rehearse_step(&mut self, now: Now, work: Work, overlay: &Overlay) -> Result<(), StoreError> {
+        let is_own_due = self.shard.steps_due_us()[work as usize] <= now.mono_us;
+        match self.backlog.next_input(work, is_own_due) {
+            Some(input) => self.shard.rehearse_event(now, input, overlay),
+            None if is_own_due => self.shard.rehearse_step(work, overlay),
+            None => Ok(()),
+        }
+    }
+
     /// Runs a step of background work. Afterwards, the driver must end the batch if the shard has tables to ingest.
     pub fn run_step(
         &mut self,

@@ -27,6 +27,30 @@ impl<S: Storage> LogView<S, Index> {
     }
 }
 
+impl<S: Storage, I: Borrow<Index>> LogView<S, I> {
+    /// Merges the entries of the records into `scan_rows`, which returns false if it has stopped at an uncached row.
+    fn scan_log(
+        &self,
+        (from, to): (&[u8], &[u8]),
+        visit: Visitor,
+        scan_rows: impl FnOnce(&[u8], Visitor) -> Result<bool, StoreError>,
+    ) -> Result<bool, StoreError> {
+        let mut recorded = self.index.borrow().range(Position::of(from), Position::of(to)).peekable();
+        let mut goes_on = true;
+        let is_whole = scan_rows(to.min(RECORDS), &mut |key, value| {
+            while goes_on && let Some((at, value)) = recorded.next_if(|(at, _)| *at < Position::of(key)) {
+                goes_on = visit(&at.key(), value);
+            }
+            goes_on = goes_on && visit(key, value);
+            goes_on
+        })?;
+        if goes_on && is_whole {
+            recorded.all(|(at, value)| visit(&at.key(), value));
+        }
+        Ok(is_whole)
+    }
+}
+
 impl<S: Storage, I: Borrow<Index>> Storage for LogView<S, I> {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         if space == Space::Log
@@ -42,19 +66,16 @@ impl<S: Storage, I: Borrow<Index>> Storage for LogView<S, I> {
         if space != Space::Log {
             return self.store.scan(space, from, to, visit);
         }
-        let mut recorded = self.index.borrow().range(Position::of(from), Position::of(to)).peekable();
-        let mut goes_on = true;
-        self.store.scan(space, from, to.min(RECORDS), &mut |key, value| {
-            while goes_on && let Some((at, value)) = recorded.next_if(|(at, _)| *at < Position::of(key)) {
-                goes_on = visit(&at.key(), value);
-            }
-            goes_on = goes_on && visit(key, value);
-            goes_on
-        })?;
-        if goes_on {
-            recorded.all(|(at, value)| visit(&at.key(), value));
-        }
-        Ok(())
+        self.scan_log((from, to), visit, |to, visit| self.store.scan(space, from, to, visit).map(|()| true)).map(drop)
+    }
+
+    fn scan_cached(&self, range: &Extent, visit: Visitor) -> Result<bool, StoreError> {
+        let Some(to) = range.to.as_deref().filter(|_| range.space == Space::Log) else {
+            return self.store.scan_cached(range, visit);
+        };
+        self.scan_log((&range.from, to), visit, |to, visit| {
+            self.store.scan_cached(&Extent { to: Some(to.to_vec()), ..range.clone() }, visit)
+        })
     }
 
     fn scan_back(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {

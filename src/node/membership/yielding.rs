@@ -31,7 +31,7 @@ const PASSES_PER_TICK: u8 = 2;
 /// The number of ticks at which a node repeats its own change, in case of packet loss.
 const REPEATS: u8 = 2;
 
-/// A node is slow if its round trip to its nearest peer exceeds the members' median by this factor and this margin.
+/// A node is slow if its latency for its nearest peer exceeds the members' median by this factor and this margin.
 const SLOW_FACTOR: u64 = 4;
 const SLOW_MARGIN_US: u64 = 50_000;
 /// Slowness begins and ends after this many ticks in a row. A stall of the process counts as one.
@@ -45,7 +45,7 @@ pub(crate) struct Condition {
     /// True from its start, with or without data, until it has caught up with the other owners.
     pub is_catching_up: bool,
     pub is_stopping: bool,
-    /// The round trip to its nearest peer that is up.
+    /// The time that a write of its nearest peer takes: the round trip, and this node's own delay.
     pub nearest_us: Option<u64>,
 }
 

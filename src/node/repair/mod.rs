@@ -3,7 +3,7 @@
 //! `node::anti_entropy` and `node::read_repair` keep the records from which this module chooses its next step.
 
 mod operation_sync;
-mod pulls;
+pub(super) mod pulls;
 mod rounds;
 mod snapshots;
 

@@ -8,11 +8,12 @@ use crate::data::id::{Dot, NodeId, Partition};
 use crate::node::anti_entropy::FullSync;
 use crate::node::context::ShardContext;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::replica::PartitionState;
+use crate::node::io::ShardOptions;
 use crate::node::replica::sync::row_digests::{Buckets, describe_page};
 use crate::node::replica::sync::{RowPage, size as row_bytes};
+use crate::node::replica::{PartitionState, Replica};
 use crate::ring::capability::Capability;
-use crate::storage::StoreError;
+use crate::storage::{Extent, StoreError};
 use crate::wire::control::HandoverBody;
 use crate::wire::message::{Body, LogRow, Ticket};
 use crate::wire::packed_log::PackedLog;
@@ -29,7 +30,7 @@ const DEFERRED_PAGE_US: u64 = 200_000;
 
 impl Repair {
     pub fn row_page_bytes(&self, cx: &ShardContext) -> usize {
-        cx.options.page_bytes / ROW_PAGE_DIVISOR
+        row_page_bytes(cx.options)
     }
 
     /// Returns true if a running full sync will deliver one of these dots, or a backup defers it. The write must be refused.
@@ -62,6 +63,12 @@ impl Repair {
         if !self.adopting.is_empty() {
             self.adopt_at_us = self.adopt_at_us.min(cx.now.mono_us);
         }
+    }
+
+    /// Describes the rows that [`Repair::adopt_leftover_rows`] reads next.
+    pub(crate) fn leftover_extent(&self, options: &ShardOptions) -> Option<Extent> {
+        let (partition, after) = self.adopting.first_key_value()?;
+        Some(Replica::page_extent(*partition, after.as_ref(), row_page_bytes(options)))
     }
 
     /// Adds the dots of one page of leftover full-sync rows to the causal context.
@@ -347,6 +354,11 @@ impl Repair {
         cx.out.send_background(from, partition, Body::SyncPage { seen, dead, after, rows, next });
         Ok(())
     }
+}
+
+/// Returns the size of a full sync's page.
+pub(crate) fn row_page_bytes(options: &ShardOptions) -> usize {
+    options.page_bytes / ROW_PAGE_DIVISOR
 }
 
 /// Returns the approximate bytes of a log page in a message. A row that several entries share counts once.

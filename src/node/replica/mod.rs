@@ -39,7 +39,7 @@ mod checkpoint;
 mod context_digest;
 mod counter_dedup;
 mod direct;
-mod extents;
+
 mod fork;
 mod gaps;
 pub(crate) mod garbage;
@@ -53,6 +53,7 @@ pub(crate) mod ordered;
 pub(crate) mod probe;
 pub mod read;
 mod regroup;
+mod rehearsal;
 pub(crate) mod reminders;
 mod replaced;
 pub(crate) mod resume;
@@ -129,6 +130,7 @@ pub struct Replica {
     context_digests: context_digest::ContextDigests,
     kinds: KindIndex,
     scores: ScoreIndex,
+    consumers: ordered::consumer_index::ConsumerIndex,
     bookmarks: Bookmarks,
     clutter: garbage::Clutter,
     pub(crate) thresholds: garbage::Thresholds,
@@ -197,6 +199,7 @@ impl Replica {
             objects,
             context_digests: Default::default(),
             scores: ScoreIndex::default(),
+            consumers: Default::default(),
             bookmarks: Bookmarks::default(),
             clutter: Default::default(),
             thresholds: garbage::Thresholds::REAL,

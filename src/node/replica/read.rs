@@ -29,8 +29,10 @@ use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::path::{Component, Path, field_prefix, key_prefix, lookup_key, place_start, row_key};
 use crate::data::row::{Register, Row};
-use crate::storage::{Space, StoreError};
+use crate::storage::{Extent, Space, StoreError};
 use crate::wire::carriers::group::Lookup;
+use crate::wire::carriers::holdings::Survey;
+use crate::wire::carriers::is_indexed;
 use crate::wire::carriers::scope::Window;
 use crate::wire::carriers::stretch::Stretch;
 use crate::wire::codec;
@@ -111,6 +113,9 @@ impl Replica {
         }
         if let Some(lookup) = Lookup::of(scope) {
             return self.read_lookup(overlay, key, lookup, None);
+        }
+        if let Some(survey) = Survey::of(scope) {
+            return self.read_holdings(overlay, key, &survey, None);
         }
         let partition = self.partition_of(key);
         let prefix = key_prefix(partition, key);
@@ -198,6 +203,9 @@ impl Replica {
         }
         if let Some(lookup) = Lookup::of(scope) {
             return self.read_lookup(overlay, key, lookup, Some(how));
+        }
+        if let Some(survey) = Survey::of(scope) {
+            return self.read_holdings(overlay, key, &survey, Some(how));
         }
         let partition = self.partition_of(key);
         let prefix = key_prefix(partition, key);
@@ -297,6 +305,7 @@ impl Replica {
             Scope::Members(members) => {
                 deadlines(overlay, skips, prefix, mask, &mut rows)?;
                 if mask.has_any(&[Component::Member]) {
+                    expect_rows(overlay, prefix, Component::Member, members)?;
                     for member in members {
                         self.point(overlay, prefix, Path::new(Component::Member, member.clone()), &mut rows)?;
                     }
@@ -304,6 +313,9 @@ impl Replica {
             }
             Scope::Fields(fields) => {
                 deadlines(overlay, skips, prefix, mask, &mut rows)?;
+                if mask.has_any(&[Component::Field]) {
+                    expect_rows(overlay, prefix, Component::Field, fields)?;
+                }
                 for field in fields {
                     if mask.has_any(&[Component::Field]) {
                         self.point(overlay, prefix, Path::new(Component::Field, field.clone()), &mut rows)?;
@@ -399,11 +411,7 @@ impl Replica {
     /// Returns the digest of the rows in `scope`, computed from the cache. `None` means that the cache cannot answer.
     pub fn held_digest(&self, overlay: &Overlay, key: &Key, scope: &Scope) -> Option<u128> {
         // The end of a page depends on its rows, so neither a page nor a window can be selected by path alone.
-        if matches!(scope, Scope::Page { .. })
-            || Window::of(scope).is_some()
-            || Stretch::of(scope).is_some()
-            || Lookup::of(scope).is_some()
-        {
+        if matches!(scope, Scope::Page { .. }) || is_indexed(scope) {
             return None;
         }
         let prefix = key_prefix(self.partition_of(key), key);
@@ -429,6 +437,12 @@ impl Replica {
         rows.extend(row.map(|row| (path, row)));
         Ok(())
     }
+}
+
+/// Announces the lookups of several rows of one kind.
+fn expect_rows(overlay: &Overlay, prefix: &[u8], component: Component, names: &[Bytes]) -> Result<(), StoreError> {
+    let rows = names.iter().map(|name| Extent::row(row_key(prefix, &Path::new(component, name.clone()))));
+    if names.len() > 1 { overlay.expect(rows) } else { Ok(()) }
 }
 
 fn deadlines(

@@ -79,6 +79,12 @@ impl Backlog {
         Work::ALL.into_iter().filter_map(start).min()
     }
 
+    /// Returns the input that the next step of `work` is going to handle, unless that step is the shard's own.
+    pub(crate) fn next_input(&self, work: Work, is_own_due: bool) -> Option<&Event> {
+        let first = self.queues[work as usize].front().filter(|_| self.was_own[work as usize] || !is_own_due)?;
+        Some(&first.input)
+    }
+
     /// Returns the next step of a slice that has run for `elapsed_us`, or `None` if the slice is over. `is_own_due` is
     /// true if the shard has a step of its own to run.
     pub(crate) fn next_step(

@@ -19,6 +19,8 @@ use bytes::Bytes;
 
 use crate::data::collect::CollectTree;
 use crate::data::id::{NodeId, Partition};
+use crate::node::replica::sync::digest::piece_extent;
+use crate::storage::Extent;
 use crate::wire::message::Ticket;
 use crate::wire::status::ScrubStatus;
 
@@ -158,6 +160,12 @@ impl Scrub {
             return None;
         }
         self.range.clone()
+    }
+
+    /// Describes the rows that the scrub reads next.
+    pub(crate) fn next_extent(&self) -> Option<Extent> {
+        let range = self.range.as_ref().filter(|_| self.comparison.is_none())?;
+        Some(piece_extent(range.partition, &range.from))
     }
 
     /// Schedules a retry of the current row range after `wait_us`, or skips the partition after too many retries.

@@ -9,7 +9,7 @@ use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Traffic;
 use crate::node::replica::cache::packed::digest;
-use crate::node::replica::garbage::Omit;
+use crate::node::replica::garbage::{Abridgement, Omit};
 use crate::node::replica::{Overlay, Replica};
 use crate::node::replies::{REPLIES, ReplyRow};
 use crate::node::scrub::scrubber::read_once;
@@ -34,6 +34,12 @@ struct RepairRows {
     entries: Vec<LogRow>,
     note: Option<Delta>,
     sync: bool,
+}
+
+/// Returns what a coordinator asks an owner to leave out, if it has sent that in place of a digest.
+pub(super) fn requested_abridgement(digest: Option<u128>) -> Option<Abridgement> {
+    let (omits_expired, wall_ms) = abridged::decode(digest?)?;
+    Some((if omits_expired { Omit::Expired } else { Omit::Removed }, wall_ms))
 }
 
 impl Shard {
@@ -386,11 +392,8 @@ impl Shard {
                 self.replica.objects.hits += 1;
                 Rows::Same
             } else {
-                let object = Object::new(match theirs.and_then(abridged::decode) {
-                    Some((omits_expired, wall_ms)) => {
-                        let omit = if omits_expired { Omit::Expired } else { Omit::Removed };
-                        self.replica.read_abridged(overlay, &key, &scope, (omit, wall_ms))?
-                    }
+                let object = Object::new(match requested_abridgement(theirs) {
+                    Some(how) => self.replica.read_abridged(overlay, &key, &scope, how)?,
                     None => self.replica.read(overlay, &key, &scope)?,
                 });
                 if theirs.is_some_and(|theirs| theirs == digest(&object.rows)) {

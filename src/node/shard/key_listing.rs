@@ -79,41 +79,58 @@ impl KeyLister {
         as_of: AsOf,
         flushes: &[&FlushRecord],
     ) -> Result<ScanPage, StoreError> {
+        let page = self.read_page(overlay, scan, as_of, flushes)?;
+        for (prefix, listed) in page.large {
+            if is_settled(overlay, (as_of, flushes), &prefix) {
+                self.forget(&prefix);
+                if let Some(free_bytes) = self.free_bytes.checked_sub(entry_bytes(&prefix)) {
+                    self.free_bytes = free_bytes;
+                    self.large.insert(prefix, listed);
+                }
+            }
+        }
+        Ok(page.page)
+    }
+
+    /// Reads what [`KeyLister::page`] reads. A page has at least one row per key, so the first load covers that many.
+    pub(super) fn rehearse(&self, overlay: &Overlay, scan: &ScanRequest, as_of: AsOf) -> Result<(), StoreError> {
+        overlay.expect([self.extent(scan)])?;
+        self.read_page(overlay, scan, as_of, &[]).map(drop)
+    }
+
+    fn read_page<'a>(
+        &self,
+        overlay: &Overlay,
+        scan: &'a ScanRequest,
+        as_of: AsOf,
+        flushes: &'a [&'a FlushRecord],
+    ) -> Result<Page<'a>, StoreError> {
         let (start, page) = (scan.partition.0.to_be_bytes(), ScanPage { keys: Vec::new(), next: None });
+        let mut page =
+            Page { scan, flushes, page, last_hash: None, rows: 0, read_bytes: 0, key_bytes: 0, large: Vec::new() };
         let mut from = match scan.after {
             None => start.to_vec(),
             Some(u64::MAX) => return Ok(page),
             Some(after) => [&start[..], &(after + 1).to_be_bytes()[..]].concat(),
         };
         let end = upper_bound(&start);
-        let mut page =
-            Page { scan, flushes, page, last_hash: None, rows: 0, read_bytes: 0, key_bytes: 0, large: Vec::new() };
-        let is_settled =
-            |prefix: &[u8]| flushes.is_empty() && !as_of.is_behind() && !overlay.touches(Space::Rows, prefix);
         for (prefix, listed) in self.large.range::<[u8], _>((Included(&from[..]), Excluded(&end[..]))) {
             page.read(overlay, std::mem::replace(&mut from, prefix.clone()), prefix, as_of)?;
             if page.ends_before(listed.hash) {
                 break;
             }
-            if is_settled(prefix) && listed.valid_ms.contains(&as_of.wall_ms) {
+            if is_settled(overlay, (as_of, flushes), prefix) && listed.valid_ms.contains(&as_of.wall_ms) {
                 page.rows += 1;
                 page.push(listed.clone());
                 from = upper_bound(prefix);
             }
         }
         page.read(overlay, from, &end, as_of)?;
-        for (prefix, listed) in page.large.into_iter().filter(|(prefix, _)| is_settled(prefix)) {
-            self.forget(&prefix);
-            if let Some(free_bytes) = self.free_bytes.checked_sub(entry_bytes(&prefix)) {
-                self.free_bytes = free_bytes;
-                self.large.insert(prefix, listed);
-            }
-        }
-        Ok(page.page)
+        Ok(page)
     }
 
     /// Returns the first rows that a page reads, up to the first key that it may skip.
-    pub(super) fn extent(&self, scan: &ScanRequest) -> Extent {
+    fn extent(&self, scan: &ScanRequest) -> Extent {
         let start = scan.partition.0.to_be_bytes();
         let from = [&start[..], &scan.after.map_or(0, |after| after.saturating_add(1)).to_be_bytes()].concat();
         let skipped = self.large.range(from.clone()..).next().filter(|(prefix, _)| prefix.starts_with(&start));
@@ -142,6 +159,11 @@ impl KeyLister {
             self.free_bytes += entry_bytes(prefix);
         }
     }
+}
+
+/// Returns true if the key with this row `prefix` looks to this scan as it will to later ones.
+fn is_settled(overlay: &Overlay, (as_of, flushes): (AsOf, &[&FlushRecord]), prefix: &[u8]) -> bool {
+    flushes.is_empty() && !as_of.is_behind() && !overlay.touches(Space::Rows, prefix)
 }
 
 fn entry_bytes(prefix: &[u8]) -> usize {

@@ -16,6 +16,7 @@
 //! | `health` | probes peers, and wakes the requests that await an unresponsive one |
 //! | `status` | reports statistics, alarms and per-key diagnostics |
 //! | `steps` | divides background work into steps for the scheduler |
+//! | `rehearsal` | runs the reads of an input ahead of it, so that the host can load its rows |
 //! | `scans`, `key_listing` | list the keys of a partition |
 //! | `feed`, `changes`, `feed_survey` | ask and answer the questions and surveys of the change feed |
 
@@ -29,6 +30,7 @@ mod forwarding;
 mod health;
 mod key_listing;
 mod levels;
+mod rehearsal;
 mod replay;
 mod scans;
 mod serial;

@@ -1,7 +1,7 @@
 //! Key scans: coordinates pages merged from a majority of the owners. `key_listing` builds this replica's page, and
 //! `node::scan` holds the merge rules.
 
-use crate::data::clock::Now;
+use crate::data::clock::{AsOf, Hlc, Now};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::context::Context;
 use crate::data::flush::Cutoff;
@@ -15,7 +15,7 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::RequestTicket;
 use crate::node::replica::Overlay;
 use crate::node::scan::{Merged, PageCollector, merge};
-use crate::storage::{Extent, StoreError};
+use crate::storage::StoreError;
 use crate::wire::carriers::scan::{ScanMode, cutoff_page};
 use crate::wire::message::{Body, Ticket, ToldPage};
 
@@ -360,9 +360,12 @@ impl Shard {
         out.pages.extend(failed.map(|scanning| (scanning.ticket, Err(error(false)))));
     }
 
-    /// Predicts the parts of the store that this replica's page for a scan reads.
-    pub(crate) fn scan_extents(&self, scan: &ScanRequest) -> Vec<Extent> {
-        if scan.mode() == ScanMode::Cutoff { Vec::new() } else { vec![self.key_lister.extent(scan)] }
+    /// Reads what this replica's page for a scan reads.
+    pub(crate) fn rehearse_scan(&self, now: Now, scan: &ScanRequest, overlay: &Overlay) -> Result<(), StoreError> {
+        if scan.mode() == ScanMode::Cutoff {
+            return Ok(());
+        }
+        self.key_lister.rehearse(overlay, scan, AsOf { wall_ms: now.wall_ms, floor: Hlc(0) })
     }
 
     /// Returns this replica's page for a scan. Returns an `Unavailable` error while a full sync is filling the

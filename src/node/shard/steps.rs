@@ -13,7 +13,7 @@ use crate::node::context::SHARD_TICKET;
 use crate::node::effects::Effects;
 use crate::node::replica::Overlay;
 use crate::node::scheduler::{PerWork, Work};
-use crate::storage::{Extent, StoreError};
+use crate::storage::StoreError;
 use crate::wire::control::HandoverBody;
 use crate::wire::message::{Body, Role};
 use crate::wire::shard_message::Message;
@@ -116,11 +116,14 @@ impl Shard {
         self.next_task(work).map_or(Ok(()), |task| self.run_if_due(now, task, overlay, out))
     }
 
-    /// Returns the rows that the next step of this kind of work is going to read, as far as they are known.
-    pub(crate) fn step_extents(&self, work: Work, overlay: &Overlay) -> Result<Vec<Extent>, StoreError> {
+    /// Rehearses the shard's next step of this kind of work.
+    pub(crate) fn rehearse_step(&self, work: Work, overlay: &Overlay) -> Result<(), StoreError> {
         match self.next_task(work) {
-            Some(Task::Collect) => self.background.gc.extents(&self.replica, overlay),
-            _ => Ok(Vec::new()),
+            Some(Task::Collect) => self.background.gc.rehearse(&self.replica, overlay),
+            Some(Task::Scrub) => overlay.expect(self.background.scrubber.scrub.next_extent()),
+            Some(Task::LeftoverRows) => overlay.expect(self.background.repair.leftover_extent(&self.options)),
+
+            _ => Ok(()),
         }
     }
 

@@ -273,15 +273,26 @@ fn the_index_follows_consumers_that_are_added_rewritten_and_removed() {
 fn long_work_takes_several_requests() {
     let cluster = &mut with_group(Cluster::new());
     fill(cluster, 1..=35_500);
-    let finish = |cluster: &mut Cluster, action| {
-        let Answer::Partial { count, rest } = run(cluster, 0, action) else { panic!("one request sufficed") };
-        (count, run(cluster, 0, rest.action))
+    // Returns the counts of the partial answers, and the last answer.
+    let finish = |cluster: &mut Cluster, mut action| {
+        let mut counts = Vec::new();
+        loop {
+            match run(cluster, 0, action) {
+                Answer::Partial { count, rest } => {
+                    counts.push(count);
+                    action = rest.action;
+                }
+                last => return (counts, last),
+            }
+        }
     };
     let delete = Action::DeleteConsumer { consumer: "ada".into(), from: StreamId::MIN };
-    for (removal, first, second) in [(delete, 2_048, 452), (Action::Destroy, 0, 1)] {
+    for (removal, partial, last) in [(delete, [1_024; 2], 452), (Action::Destroy, [0; 2], 1)] {
         run(cluster, 0, set_id(33_000));
-        assert_eq!(delivered(finish(cluster, read(u64::MAX)).1), Vec::from_iter(33_001..=35_500_u64));
-        assert_eq!(finish(cluster, removal), (first, Answer::Count(second)));
+        let (earlier, entries) = finish(cluster, read(u64::MAX));
+        assert!(!earlier.is_empty(), "one request sufficed");
+        assert_eq!(delivered(entries), Vec::from_iter(33_001..=35_500_u64));
+        assert_eq!(finish(cluster, removal), (partial.to_vec(), Answer::Count(last)));
     }
     assert_eq!(cluster.key_rows(0), 35_501);
 }

@@ -35,6 +35,13 @@ pub(crate) fn notices(
     selected.map(|(_, event)| Notice { key: key.clone(), event }).collect()
 }
 
+/// Renames the events of a step of a longer removal. The last step of a `DEL` publishes that command's event.
+pub(crate) fn as_part(mut notices: Vec<Notice>, operation: Operation) -> Vec<Notice> {
+    notices.retain(|_| matches!(operation, Operation::List(_)));
+    notices.iter_mut().for_each(|notice| notice.event = "ltrim");
+    notices
+}
+
 fn effects(delta: &Delta) -> impl Iterator<Item = &Effect> {
     delta.mutations.iter().flat_map(|mutation| &mutation.effects)
 }

@@ -19,6 +19,7 @@ use crate::data::path::Path;
 use crate::data::row::{Generation, Row};
 use crate::data::sorted::SortedOp;
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::io::ShardOptions;
 use crate::wire::message::Scope;
 
 /// One owner's rows in a read phase, with its causal context.
@@ -31,6 +32,16 @@ pub(crate) struct WalkLimits {
     /// The maximum size of the entries in a reply.
     pub reply_bytes: usize,
     pub planted: InjectedBug,
+}
+
+impl WalkLimits {
+    /// A collection with fewer rows than this may be read whole, which needs only one read phase even if the owners disagree.
+    const WHOLE_ROWS: usize = 256;
+
+    pub fn of(options: &ShardOptions) -> Self {
+        let whole_entries = Self::WHOLE_ROWS.min(options.entries_max) as u32;
+        Self { whole_entries, reply_bytes: options.message_bytes_max / 2, planted: options.planted }
+    }
 }
 
 #[derive(Debug)]
@@ -145,6 +156,16 @@ impl Walk {
             Self::List(walk) => walk.has_progress(),
             Self::Stream(walk) => walk.has_progress(),
             Self::Group(walk) => walk.has_progress(),
+        }
+    }
+
+    /// Returns the number of entries that the walk has selected so far. A group's operation limits them itself.
+    pub fn selected(&self) -> usize {
+        match self {
+            Self::Sorted(walk) => walk.selected(),
+            Self::List(walk) => walk.selected(),
+            Self::Stream(walk) => walk.selected(),
+            Self::Group(_) => 0,
         }
     }
 

@@ -28,6 +28,10 @@ pub(super) const COUNTER: &str = "{a}counter";
 pub(super) const QUEUE: &str = "{q}ready";
 pub(super) const MOVED: &str = "{q}moved";
 
+/// One collection in this many has more entries than two steps of a removal.
+const HUGE_EVERY: u64 = 400;
+const HUGE_ENTRIES: i64 = 2_200;
+
 /// Returns true if this letter of a plan stands for Redis clients.
 pub(crate) fn is_redis(kind: &u8) -> bool {
     b"jqnMDJ".contains(kind)
@@ -189,18 +193,24 @@ impl Workload {
     /// Fills a key that no other client uses, and empties it. A small `entries_max` makes the `DEL` take several pages. A
     /// serial client sends some of these commands as plain ones.
     async fn collection(&mut self) {
-        let key = self.key(&self.next_number().to_string());
-        // A large collection has a kept count, and a long list is searched in pages.
+        let number = self.next_number();
+        let key = self.key(&number.to_string());
+        // A large collection has a kept count, and a long list is searched in pages. A huge one is removed in steps.
         let size = *self.client.random.pick(&[5, 5, 40]);
-        let [fill, entry, remove, count] = *self.client.random.pick(&[
-            ["SADD KEY a@ b", " m#", "SREM KEY a b x", "SCARD KEY"],
-            ["HSET KEY a 1@ b 1", " m# 1", "HDEL KEY a b x", "HLEN KEY"],
-            ["ZADD KEY 0 a@ 1 b", " # m#", "ZREM KEY a b x", "ZCARD KEY"],
-            ["RPUSH KEY a@ a", " m#", "LREM KEY 0 a", "LLEN KEY"],
+        let size = if number.is_multiple_of(HUGE_EVERY) && self.mode == Mode::Plain { HUGE_ENTRIES } else { size };
+        let ([fill, entry, remove, count], removed) = *self.client.random.pick(&[
+            (["SADD KEY a@ b", " m#", "SREM KEY a b x", "SCARD KEY"], 2),
+            (["HSET KEY a 1@ b 1", " m# 1", "HDEL KEY a b x", "HLEN KEY"], 2),
+            (["ZADD KEY 0 a@ 1 b", " # m#", "ZREM KEY a b x", "ZCARD KEY"], 2),
+            (["ZADD KEY 0 a@ 1 b", " # m#", "ZREMRANGEBYSCORE KEY 2 +inf", "ZCARD KEY"], size - 2),
+            (["ZADD KEY 0 a@ 1 b", " # m#", "ZREMRANGEBYRANK KEY 1 -2", "ZCARD KEY"], size - 2),
+            (["RPUSH KEY a@ a", " m#", "LREM KEY 0 a", "LLEN KEY"], 2),
+            (["RPUSH KEY a@ a", " m", "LREM KEY 0 m", "LLEN KEY"], size - 2),
+            (["RPUSH KEY a@ a", " m#", "LTRIM KEY 1 2", "LLEN KEY"], size - 2),
         ]);
         let fill = fill.replace('@', &String::from_iter((2..size).map(|at: i64| entry.replace('#', &at.to_string()))));
         let began_us = mono_us();
-        for (write, expected) in [(&fill[..], [size, size]), (remove, [2, size - 2]), ("DEL KEY", [1, 0])] {
+        for (write, expected) in [(&fill[..], [size, size]), (remove, [removed, size - removed]), ("DEL KEY", [1, 0])] {
             let commands = [(write, 800_000), (count, 200_000)].map(|(command, serial_ppm)| {
                 let serial =
                     if self.mode == Mode::Serial && self.client.random.chance(serial_ppm) { "yes" } else { "no" };
@@ -217,7 +227,12 @@ impl Workload {
                         format!("{command} gave {error:?}"),
                     );
                 }
-                let Some(&Value::Integer(actual)) = replies.get(at) else { return };
+                let actual = match replies.get(at) {
+                    Some(&Value::Integer(actual)) => actual,
+                    // Only the next count shows the effect of an `LTRIM`.
+                    Some(Value::Text(_)) => expected,
+                    _ => return,
+                };
                 if actual != expected {
                     let message = format!("{command} gave {actual} instead of {expected}");
                     return self.report(Excuse::LossBetween(key.clone(), began_us, mono_us()), message);

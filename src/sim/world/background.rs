@@ -3,6 +3,7 @@
 
 use super::World;
 use super::events::Event;
+use super::step_costs::StepSize;
 use crate::data::id::Partition;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::repair::Job;
@@ -66,9 +67,15 @@ impl World {
         self.begin_batch(at, lane);
         let inputs = if let SliceStep::Handle(input) = &step { std::slice::from_ref(&**input) } else { &[] };
         let (facts, _) = self.check_inputs((at, lane), inputs);
-        let prepared = match self
-            .prepare(at, lane, facts, |core, now, overlay, out| core.run_step(now, (work, step), overlay, out))
-        {
+        let size = StepSize::of(inputs);
+        let prepared = self.prepare(at, lane, (facts, size), |core, now, (loader, overlay), out| {
+            loader.load(overlay, |cached| match &step {
+                SliceStep::Handle(input) => core.shard.rehearse_event(now, input, cached),
+                SliceStep::Own => core.shard.rehearse_step(work, cached),
+            });
+            core.run_step(now, (work, step), overlay, out)
+        });
+        let prepared = match prepared {
             Ok(prepared) => prepared,
             Err(error) => return self.fail(at, &error),
         };
@@ -118,7 +125,7 @@ impl World {
 
     fn adopt_snapshots(&mut self, at: usize, lane: usize) -> Option<()> {
         let before = self.knowledge(at);
-        let prepared = self.prepare(at, lane, Facts::default(), |core, now, overlay, out| {
+        let prepared = self.prepare(at, lane, (Facts::default(), StepSize::of(&[])), |core, now, (_, overlay), out| {
             core.shard.finish_installation(now, overlay, out)
         });
         let prepared = prepared.map_err(|error| self.fail(at, &error)).ok()?;

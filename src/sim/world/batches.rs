@@ -2,6 +2,7 @@
 
 use super::background::PARKED_US_MAX;
 use super::events::Event;
+use super::step_costs::{Loader, StepSize};
 use super::{INPUTS_MAX, World};
 use crate::data::clock::Now;
 use crate::data::context::Context;
@@ -11,6 +12,7 @@ use crate::node::event::Event as Input;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::lane::Lane;
 use crate::node::replica::Overlay;
+use crate::sim::cache::CachedDisk;
 use crate::sim::check::answers::Facts;
 use crate::sim::disk::Broken;
 use crate::storage::{Batch, Storage, StoreError};
@@ -81,10 +83,11 @@ impl World {
         self.begin_batch(at, lane);
         self.pass_leases(at, lane, &inputs);
         let (facts, admitted) = self.check_inputs((at, lane), &inputs);
+        let size = StepSize::of(&inputs);
         let mut left = inputs.into_iter();
-        let prepared = self.prepare(at, lane, facts, |core, now, overlay, out| {
+        let prepared = self.prepare(at, lane, (facts, size), |core, now, (loader, overlay), out| {
             core.resume(now, overlay, out)?;
-            left.by_ref().try_for_each(|input| core.handle(now, input, overlay, out))?;
+            left.by_ref().try_for_each(|input| loader.handle((core, now), input, overlay, out))?;
             core.expire(now, overlay, out)
         });
         let held = &mut self.nodes[at].lanes[lane];
@@ -127,25 +130,28 @@ impl World {
         &mut self,
         at: usize,
         lane: usize,
-        facts: Facts,
-        run: impl FnOnce(&mut Lane, Now, &mut Overlay, &mut Effects) -> Result<(), StoreError>,
+        (facts, size): (Facts, StepSize),
+        run: impl FnOnce(&mut Lane, Now, (Loader, &mut Overlay), &mut Effects) -> Result<(), StoreError>,
     ) -> Result<Prepared, StoreError> {
         let (now, old_copies) = (self.now_of(at), self.old_copies(at, lane));
+        let is_cold = self.age_cache(at);
         let node = &mut self.nodes[at];
         // Only errors of this batch may fail it.
         node.disk.take_error();
         let held = &mut node.lanes[lane];
-        let store = held.log.view(&node.disk);
+        let disk = CachedDisk { disk: &node.disk, cache: &node.cold.cache };
+        let store = held.log.view(&disk);
         let (core, mut overlay) = (&mut held.core, Overlay::new(&store as &dyn Storage));
         let epoch_before = core.shard.epoch();
         let mut out = Effects::new(epoch_before);
-        run(core, now, &mut overlay, &mut out)?;
+        run(core, now, (Loader(is_cold.then_some(&disk)), &mut overlay), &mut out)?;
         core.end(&mut overlay, &mut out);
         // A real store is wrapped in `FailStop`, which refuses the commit after any failed read. `end` relies on that,
         // because it cannot return an error.
-        node.disk
-            .take_error()
-            .map_or(Ok(Prepared { batch: overlay.into_batch(), out, facts, old_copies, epoch_before }), Err)
+        node.disk.take_error().map_or(Ok(()), Err)?;
+        let batch = overlay.into_batch();
+        self.check_step((at, lane), size, &batch, &out);
+        Ok(Prepared { batch, out, facts, old_copies, epoch_before })
     }
 
     /// Commits and checks a batch, and returns its output. Returns `None` if the node has failed or crashed instead.

@@ -12,6 +12,8 @@ use crate::wire::counters::PARTITIONS_CURRENT;
 /// The shortest interval between two reports of one closed port.
 const BOUNCE_US: u64 = 25_000;
 
+const TICKS_PER_SAMPLE: usize = 10;
+
 /// The state of one process.
 pub(super) struct Gossip {
     yielding: Yielding,
@@ -75,8 +77,22 @@ impl World {
         let next = (at + node.gossip.ticks) % count;
         self.update_yielding(at);
         self.send_notices(at, next);
+        if self.nodes[at].gossip.ticks.is_multiple_of(TICKS_PER_SAMPLE) {
+            self.sample_links(at);
+        }
         if self.plan.is_calm() {
             (0..count).filter(|of| *of != at).for_each(|of| self.detect(at, of));
+        }
+    }
+
+    /// Tells the lanes of node `at` which of its links are busy with a backlog.
+    fn sample_links(&mut self, at: usize) {
+        for peer in 0..self.nodes.len() {
+            let is_busy = |link| self.links.get(&link).is_some_and(|link| link.has_backlog());
+            if self.is_reachable(at, peer) && (is_busy((at, peer)) || is_busy((peer, at))) {
+                self.count("sim_links_busy", 1);
+                self.push_input(at, Input::News(News::Transferring(self.nodes[peer].id)));
+            }
         }
     }
 

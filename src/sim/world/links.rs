@@ -53,6 +53,11 @@ impl<T> Link<T> {
         Some(Segment { busy_us, completed: Some((message, stream.last_arrival_us)) })
     }
 
+    /// Returns true if messages wait for the link.
+    pub fn has_backlog(&self) -> bool {
+        self.streams.values().any(|stream| !stream.queue.is_empty())
+    }
+
     /// Drops the waiting messages, as the end of the sender's process does.
     pub fn clear(&mut self) {
         self.streams.values_mut().for_each(|stream| stream.queue.clear());

@@ -25,6 +25,7 @@ mod operator;
 mod promises;
 mod read_contexts;
 mod scans;
+mod step_costs;
 mod timed_calls;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -91,6 +92,7 @@ const SLACK_US: u64 = 20_000;
 pub struct Node {
     pub id: NodeId,
     pub disk: SimDisk,
+    cold: step_costs::ColdCache,
     /// The store ID of the disk. It changes when the disk is wiped.
     pub store: StoreId,
     /// The node's lanes, each of which runs one shard. Empty while the node's process is not running.
@@ -237,6 +239,7 @@ impl World {
             .map(|id| Node {
                 id,
                 disk: SimDisk::default(),
+                cold: Default::default(),
                 store: StoreId(identity.draw()),
                 lanes: Vec::new(),
                 lane_map: LaneMap::by_number(1),
@@ -487,6 +490,7 @@ impl World {
 
     /// Adds every node's counters and the exemptions to the coverage. Call it once at the end of a run.
     pub fn finish(&mut self) {
+        self.check_loads();
         self.exemptions.take().for_each(|exemption| self.count(&exemption.counter(), 1));
         for at in 0..self.nodes.len() {
             self.collect_counts(at);

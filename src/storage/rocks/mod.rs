@@ -267,13 +267,8 @@ impl RocksStore {
         let Some(to) = &extent.to else {
             return self.db.get_pinned_cf_opt(self.family(extent.space), &extent.from, &options).map(drop);
         };
-        let (mut entries, mut bytes) = (0, 0);
         let iterate = if extent.reverse { Self::iterate_back_with } else { Self::iterate_with };
-        iterate(self, options, extent.space, &extent.from, to, &mut |key: &[u8], value: &[u8]| {
-            let has_room = bytes < extent.bytes_max;
-            (entries, bytes) = (entries + 1, bytes + key.len() + value.len());
-            entries < extent.entries_max && has_room
-        })
+        iterate(self, options, extent.space, &extent.from, to, &mut extent.counter())
     }
 
     /// Reads an integer property of the database.
@@ -335,16 +330,35 @@ impl Storage for RocksStore {
     }
 
     fn is_cached(&self, extent: &Extent) -> bool {
-        let mut options = ReadOptions::default();
-        options.set_read_tier(ReadTier::BlockCache);
-        options.set_max_skippable_internal_keys(PROBE_SKIPS_MAX);
-        // Only the text distinguishes the limit on skipped entries from a cache miss.
-        self.touch(extent, options).err().is_none_or(|error| error.as_ref().contains("Too many internal keys"))
+        self.touch(extent, cache_only()).err().is_none_or(|error| has_skipped_too_many(&error))
+    }
+
+    fn scan_cached(&self, range: &Extent, visit: Visitor) -> Result<bool, StoreError> {
+        let iterate = if range.reverse { Self::iterate_back_with } else { Self::iterate_with };
+        let (to, mut last) = (range.to.as_deref().unwrap_or_default(), Vec::new());
+        let scanned = iterate(self, cache_only(), range.space, &range.from, to, &mut |key: &[u8], value: &[u8]| {
+            key.clone_into(&mut last);
+            visit(key, value)
+        });
+        match scanned {
+            Err(error) if has_skipped_too_many(&error) => {
+                let rest = match range.reverse {
+                    _ if last.is_empty() => range.clone(),
+                    true => Extent { to: Some(last), ..range.clone() },
+                    false => Extent { from: [&last[..], &[0]].concat(), ..range.clone() },
+                };
+                rest.scan(self, visit).map(|()| true)
+            }
+            // The real read reports any other error than a miss.
+            scanned => Ok(scanned.is_ok()),
+        }
     }
 
     fn prefetch(&self, extent: &Extent) {
+        let mut options = ReadOptions::default();
+        options.fill_cache(extent.reuse == super::Reuse::Likely);
         // The read that follows reports the error.
-        drop(self.touch(extent, ReadOptions::default()));
+        drop(self.touch(extent, options));
     }
 
     fn commit(&self, batch: &Batch, sync: bool) -> Result<(), StoreError> {
@@ -506,6 +520,18 @@ impl Drop for RocksStore {
         // Callers that need the result call `flush` first. Otherwise the next start replays the log.
         let _ = self.sync_log();
     }
+}
+
+fn cache_only() -> ReadOptions {
+    let mut options = ReadOptions::default();
+    options.set_read_tier(ReadTier::BlockCache);
+    options.set_max_skippable_internal_keys(PROBE_SKIPS_MAX);
+    options
+}
+
+/// Only the text distinguishes the limit on skipped entries from a cache miss.
+fn has_skipped_too_many(error: &rocksdb::Error) -> bool {
+    error.as_ref().contains("Too many internal keys")
 }
 
 fn family(db: &DB, space: Space) -> &ColumnFamily {

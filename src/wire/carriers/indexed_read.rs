@@ -1,4 +1,4 @@
-//! The carriers that `scope`, `stretch` and `group` share: a reserved name for a read, and a row that describes its reply.
+//! The carriers that `scope`, `stretch`, `group` and `holdings` share: a reserved name for a read, and a row that describes its reply.
 
 use bytes::Bytes;
 

@@ -13,6 +13,8 @@
 //! | `stretch` | a part of a list or a stream, and its outline | the same |
 //! | `expired` | the expiry rows by which those two reads skip entries | further TTL generations in their lists |
 //! | `group` | the new or pending entries of a consumer group, and their report | a reserved name in `Scope::Fields`, and a sibling row |
+//! | `holdings` | the pending entries of a group by consumer | the same |
+//! | `step_role` | a removal that may run in steps, or one of those steps | `Op::SiblingsPut` with a reserved context |
 //! | `abridged` | a read without the key's garbage | a reserved digest in `Body::Read` |
 //! | `attempt` | an earlier attempt with an unknown outcome | `Request::alike` together with `Request::mixes` |
 //! | `first_reply` | the reply to a write, for its retries | a delta's anchor, a log entry's row, or further operation IDs |
@@ -33,6 +35,7 @@ pub(crate) mod expired;
 pub(crate) mod fault;
 pub(crate) mod first_reply;
 pub(crate) mod group;
+pub(crate) mod holdings;
 mod indexed_read;
 pub(crate) mod op;
 pub(crate) mod probe;
@@ -41,5 +44,14 @@ mod resets;
 pub(crate) mod scan;
 pub(crate) mod scope;
 pub(crate) mod signal;
+pub(crate) mod step_role;
 pub(crate) mod stretch;
 mod unit;
+
+/// Returns true if `scope` carries a read through an index, instead of naming its rows.
+pub(crate) fn is_indexed(scope: &super::message::Scope) -> bool {
+    scope::Window::of(scope).is_some()
+        || stretch::Stretch::of(scope).is_some()
+        || group::Lookup::of(scope).is_some()
+        || holdings::Survey::of(scope).is_some()
+}

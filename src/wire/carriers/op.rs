@@ -6,6 +6,7 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::step_role::StepRole;
 use crate::data::extended::{Access, Extended, Tag};
 use crate::data::failure::{Failure, Feature, Invalid};
 use crate::data::flush::FlushOp;
@@ -45,6 +46,7 @@ enum Carried {
     Flush(FlushOp),
     Step(StepOp),
     QuickLength(Collection),
+    InRole(StepRole, Op, Decoded),
     /// An `Op` whose inner operation cannot be decoded, or does not have the access (read, remove, write) it declares.
     Malformed(Op),
 }
@@ -64,6 +66,13 @@ impl Decoded {
             Some(Extended { tag: Tag::STEP, access: Access::Remove, .. }) => {
                 Some(StepOp::of(op).map_or_else(|| Carried::Malformed(op.clone()), Carried::Step))
             }
+            Some(Extended { tag: Tag::STEP_ROLE, .. }) => Some(match StepRole::of(op) {
+                Some((role, inner)) => {
+                    let decoded = Self::new(&inner);
+                    Carried::InRole(role, inner, decoded)
+                }
+                None => Carried::Malformed(op.clone()),
+            }),
             Some(_) => carried_type(op).map(|of| decode(op, of).unwrap_or_else(|| Carried::Malformed(op.clone()))),
         };
         Self(carried.map(Box::new))
@@ -82,6 +91,7 @@ impl Decoded {
         match self.0.as_deref() {
             None => released(op),
             Some(Carried::Released(op) | Carried::Malformed(op)) => released(op),
+            Some(Carried::InRole(_, op, decoded)) => decoded.operation(op),
             Some(Carried::Sorted(op)) => Operation::Sorted(op),
             Some(Carried::HyperLogLog(op)) => Operation::HyperLogLog(op),
             Some(Carried::List(op)) => Operation::List(op),
@@ -95,10 +105,17 @@ impl Decoded {
         }
     }
 
+    pub fn step_role(&self) -> Option<StepRole> {
+        if let Carried::InRole(role, ..) = self.0.as_deref()? { Some(*role) } else { None }
+    }
+
     /// Refuses an operation that is malformed, or that some node of a cluster at `cluster_version` may be unable to
     /// decode. `op` must be the `Op` from which this value was decoded.
     pub fn check(&self, op: &Op, cluster_version: u16) -> Result<(), RequestError> {
         let Some(carried) = self.0.as_deref() else { return Ok(()) };
+        if let Carried::InRole(_, op, decoded) = carried {
+            return decoded.check(op, cluster_version);
+        }
         let is_malformed = matches!(carried, Carried::Malformed(_));
         let needed = match self.operation(op) {
             Operation::List(_) => Some((Capability::Lists, Feature::Lists)),
@@ -122,6 +139,9 @@ impl Decoded {
 /// A delete may also run in pages, and a transaction's command may be repeated outside its envelope.
 pub(crate) fn common_to_attempts(op: &Op) -> Op {
     let mut op = Envelope::open(op).ok().flatten().map_or_else(|| op.clone(), |envelope| envelope.op);
+    if let Some((_, inner)) = StepRole::of(&op) {
+        op = inner;
+    }
     op.expiry_mut().into_iter().for_each(|at_ms| *at_ms = 0);
     match &mut op {
         Op::SetPick { seed, .. } => *seed = 0,

@@ -46,7 +46,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("dump", "[Own format](redis-compatibility.md#renaming-and-copying)."),
     ("restore", "Ignores the hints `IDLETIME` and `FREQ`."),
     ("lpop rpop lmpop", "Removes a [limited number](errors-and-limits.md#limits) of elements."),
-    ("lrem ltrim", "[Not atomic](data-types.md#lists) on a long list, unless serial."),
+    ("lrem ltrim", "[Not atomic](data-types.md#lists) under faults on a long list, unless serial."),
     ("blpop brpop blmpop blmove brpoplpush bzpopmin bzpopmax bzmpop", "See [Blocking commands](blocking-commands.md)."),
     ("setbit bitfield setrange", "Rewrites the whole string. In a network partition, one side's changes are lost."),
     (

@@ -46,7 +46,8 @@ struct Options<'a> {
     entry: Option<(NewId, &'a [Bytes])>,
 }
 
-fn options(mut rest: &[Bytes], is_add: bool) -> Result<Options<'_>, Refusal> {
+/// `default_limit` applies to an approximate trim without a `LIMIT`.
+fn options(mut rest: &[Bytes], is_add: bool, default_limit: u64) -> Result<Options<'_>, Refusal> {
     let (mut options, mut limit) = (Options::default(), None);
     while options.entry.is_none() && !rest.is_empty() {
         match rest {
@@ -73,7 +74,7 @@ fn options(mut rest: &[Bytes], is_add: bool) -> Result<Options<'_>, Refusal> {
     }
     let mistake = match (options.trim, limit) {
         (Some(trim), _) if trim.is_approximate => {
-            return Ok(Options { trim: Some(Trim { limit: limit.unwrap_or(DEFAULT_LIMIT), ..trim }), ..options });
+            return Ok(Options { trim: Some(Trim { limit: limit.unwrap_or(default_limit), ..trim }), ..options });
         }
         (_, None) => return Ok(options),
         (None, Some(1..)) => "LIMIT cannot be used without specifying a trimming strategy",
@@ -84,7 +85,10 @@ fn options(mut rest: &[Bytes], is_add: bool) -> Result<Options<'_>, Refusal> {
 }
 
 fn xadd(call: &mut Call<'_>) -> Result<Plan, Refusal> {
-    let Options { trim, if_exists, entry } = options(&call.arguments[2..], true)?;
+    // An addition runs in one step, and the next one trims further. A retry under the client's ID must equal its first attempt, which a
+    // node of an earlier release may have parsed.
+    let limit = if call.is_named { DEFAULT_LIMIT } else { Trim::APPROXIMATE_PAGE };
+    let Options { trim, if_exists, entry } = options(&call.arguments[2..], true, limit)?;
     let entry = entry.filter(|(_, fields)| !fields.is_empty() && fields.len().is_multiple_of(2));
     let (id, fields) = entry.ok_or_else(|| error::wrong_arity(call.name))?;
     if id == NewId::Exact(StreamId::MIN) {
@@ -95,7 +99,7 @@ fn xadd(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let Some(exact) = trim.filter(|trim| !trim.is_approximate && !call.is_named) else {
         return plan(call, add(trim), shape::value);
     };
-    // A trim that is too large for the entry's request follows it, in pages.
+    // A trim that is too large for a serial addition follows it.
     let (key, untrimmed) = (call.arguments[1].clone(), add(None));
     let first = vec![(Key::new(key.clone()), add(trim).into_op())];
     Ok(Plan::with_results(first, Vec::new(), move |mut results| match results.remove(0) {
@@ -108,7 +112,7 @@ fn xadd(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 }
 
 fn xtrim(call: &mut Call<'_>) -> Result<Plan, Refusal> {
-    plan(call, StreamOp::Trim(options(&call.arguments[2..], false)?.trim.ok_or(SYNTAX)?), shape::integer)
+    plan(call, StreamOp::Trim(options(&call.arguments[2..], false, DEFAULT_LIMIT)?.trim.ok_or(SYNTAX)?), shape::integer)
 }
 
 fn xrange(call: &mut Call<'_>) -> Result<Plan, Refusal> {

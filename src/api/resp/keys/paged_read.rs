@@ -1,13 +1,13 @@
-//! Reads a whole set or hash page by page, so that no replica is busy with it for longer than one page takes. Large
-//! deletes and ranges of lists are paged in the same way, and `paged_removal` does so for `LTRIM` and `LREM`.
+//! Reads a whole set or hash page by page, so that no replica is busy with it for longer than one page takes. Ranges
+//! of lists are paged in the same way, and `long_removal` does so for deletions and trims.
 //!
 //! A collection that fits in one page (10,000 entries or 1 MiB) is read atomically. In a larger one, an entry that
 //! exists throughout the read is returned once; an entry added or removed during the read may or may not be returned.
 
 use bytes::Bytes;
 
-use crate::api::backend::{Backend, Capabilities, Through};
-use crate::api::resp::keys::paged_removal;
+use crate::api::backend::{Backend, Capabilities};
+use crate::api::resp::keys::long_removal;
 use crate::api::resp::keys::paged_stream::Paged;
 use crate::api::resp::limits::budget::{BYTES_MAX, Budget, ENTRIES_MAX};
 use crate::data::consistency::Receipt;
@@ -15,7 +15,6 @@ use crate::data::list::{self, End, ListOp};
 use crate::data::op::{Op, Reply, Request, RequestError, Response};
 use crate::data::operation::Operation;
 use crate::data::types::Type;
-use crate::host::submit;
 use crate::ring::capability::Capability;
 use crate::wire::carriers::op::{Decoded, carried_type, quick_length};
 use crate::wire::message::{Collection, PAGE_PLACES};
@@ -26,9 +25,9 @@ const SORTED_MAX: usize = 100_000;
 
 /// Returns true if `op` covers a whole collection and so may need several requests.
 pub fn is_whole(op: &Op) -> bool {
-    matches!(op, Op::SetMembers | Op::SetLength | Op::HashAll | Op::HashLength | Op::Delete)
+    matches!(op, Op::SetMembers | Op::SetLength | Op::HashAll | Op::HashLength)
         || list_range(op).is_some()
-        || paged_removal::applies(op)
+        || op.only_removes() && long_removal::applies(op)
         || Paged::of(op).is_some()
 }
 
@@ -42,19 +41,18 @@ fn list_range(op: &Op) -> Option<(i64, i64)> {
 /// Runs one request, in pages if necessary, and counts its result against the command's budget. The timeout applies to
 /// each page, so the total time is not limited.
 pub async fn submit<B: Backend>(backend: &B, request: Request, budget: &Budget) -> Response {
-    let is_delete = matches!(request.op, Op::Delete);
-    if paged_removal::applies(&request.op) {
-        return Box::pin(paged_removal::submit(backend, request, &budget.hung_up)).await;
+    if long_removal::applies(&request.op) {
+        return Box::pin(long_removal::submit(backend, request, &budget.hung_up)).await;
     }
     if let Some(paged) = Paged::of(&request.op) {
         return Box::pin(paged.submit(backend, request, budget)).await;
     }
-    if is_whole(&request.op) && !is_delete {
+    if is_whole(&request.op) {
         return Box::pin(read_pages(backend, request, budget, true)).await;
     }
     // The result of a write, such as a pop, must reach the client however large it is.
     let is_read = request.op.is_read();
-    let response = submit::run(&Through { door: backend, hung_up: &budget.hung_up }, request, u64::MAX).await;
+    let response = backend.submit(request, &budget.hung_up).await;
     if is_read && let Ok(reply) = &response.result {
         budget.take_reply(reply);
     }
@@ -69,12 +67,12 @@ pub(in crate::api::resp) async fn submit_unpaged<B: Backend>(
 ) -> Option<Response> {
     let paged = Paged::of(&request.op);
     // The steps of a group's operation may be too large for one serial unit together, so each commits by itself.
-    if let Some(paged @ (Paged::Trim(_) | Paged::Group)) = paged {
+    if let Some(paged @ Paged::Group) = paged {
         return Some(Box::pin(paged.submit(backend, request, budget)).await);
     }
     let response = match request.op {
         ref op if matches!(op, Op::Delete) || paged.is_some() => backend.submit(request, &budget.hung_up).await,
-        ref op if paged_removal::applies(op) => return Some(backend.submit(request, &budget.hung_up).await),
+        ref op if long_removal::applies(op) => return Some(backend.submit(request, &budget.hung_up).await),
         _ => read_pages(backend, request, budget, false).await,
     };
     Some(response).filter(|response| !matches!(response.result, Err(RequestError::CollectionTooLarge { .. })))

@@ -1,98 +1,41 @@
 //! Runs an `LTRIM` or `LREM` that is too long for one request: reads the list page by page, and removes elements by their IDs.
 //!
-//! Other commands on the list run between the pages. The command covers the elements that the list had when it began, so a
-//! later push stays. A serial command is never paged, and neither is one with an operation ID, whose retry could remove
-//! further elements.
-
-use std::sync::Arc;
+//! The command covers the elements that the list had when it began, so a later push stays even if the key is not held.
 
 use bytes::Bytes;
 
-use crate::api::backend::{Backend, Capabilities, Through};
-use crate::data::consistency::Receipt;
+use super::hold::Holder;
+use super::long_removal::Steps;
 use crate::data::list::{self, Element, End, ListOp};
-use crate::data::op::{Op, Reply, Request, RequestError, Response};
-use crate::data::operation::Operation;
-use crate::data::types::Type;
-use crate::host::paged_delete::StepExecutor;
-use crate::host::reply::HungUp;
-use crate::ring::capability::Capability;
-use crate::wire::carriers::op::{Decoded, carried_type};
+use crate::data::op::{Reply, RequestError};
+use crate::data::sorted::{Range, Selection};
+use crate::wire::message::STEP_ROWS;
 
-/// The most elements that one request reads or removes. Unit tests have low limits, so that short lists need pages.
-const PAGE: usize = if cfg!(test) { 3 } else { 2_048 };
-/// The most elements that one request skips.
-const SKIP_MAX: u64 = if cfg!(test) { 4 } else { 32_768 };
-/// An `LREM` with at most this many matches removes them in one request, so that readers see all of them go at once.
-const ATOMIC_MAX: usize = if cfg!(test) { 5 } else { 50_000 };
+/// An `LREM` holds a list of at most this many elements while it searches.
+const HELD_SEARCH_MAX: usize = 4 * STEP_ROWS;
 /// The most bytes of matching values that one removal makes its coordinator read.
 const VALUE_BYTES_MAX: usize = 8 << 20;
 
-fn removal_in(op: &Op) -> Option<ListOp> {
-    let decoded = (op.only_removes() && carried_type(op) == Some(Type::List)).then(|| Decoded::new(op))?;
-    let Operation::List(removal @ (ListOp::Trim { .. } | ListOp::Remove { .. })) = decoded.operation(op) else {
-        return None;
-    };
-    Some(removal.clone())
-}
+impl<H: Holder> Steps<'_, H> {
+    /// Runs an `LTRIM` or `LREM`.
+    pub(super) async fn shorten_list(&mut self, op: ListOp) -> Result<Reply, RequestError> {
+        match op {
+            ListOp::Trim { start, stop } => {
+                let length = self.count(ListOp::Length.into_op()).await?;
+                let kept = Selection::new(Range::Rank(start, stop)).ranks(length);
+                self.hold_for_trim(length - (kept.end - kept.start)).await?;
+                self.trim(start, stop).await.map(|()| Reply::Bool(true))
+            }
+            ListOp::Remove { count, value } => {
+                let length = self.count(ListOp::Length.into_op()).await? as usize;
+                if length <= HELD_SEARCH_MAX {
+                    self.holder.hold(length).await?;
+                }
 
-/// Returns true for an `LTRIM` or `LREM`.
-pub(in crate::api::resp) fn applies(op: &Op) -> bool {
-    removal_in(op).is_some()
-}
-
-fn may_page<B: Backend>(backend: &B, request: &Request) -> bool {
-    !request.remember && backend.has(Capability::CollectionSteps) && !backend.is_serial(&request.key)
-}
-
-/// Returns the request in the form that fails early if the command needs pages.
-pub(in crate::api::resp) fn first_attempt<B: Backend>(backend: &B, request: Request) -> Request {
-    if may_page(backend, &request) { Request { op: failing_early(request.op), ..request } } else { request }
-}
-
-/// Like [`first_attempt`], for the operation of a command that may use pages.
-pub(in crate::api::resp) fn failing_early(op: Op) -> Op {
-    match removal_in(&op) {
-        Some(ListOp::Remove { count, value }) => ListOp::QuickRemove { count, value }.into_op(),
-        _ => op,
-    }
-}
-
-/// Runs a request for which [`applies`] is true. The timeout applies to each page.
-pub(in crate::api::resp) async fn submit<B: Backend>(backend: &B, request: Request, hung_up: &Arc<HungUp>) -> Response {
-    let first = backend.submit(first_attempt(backend, request.clone()), hung_up).await;
-    if !matches!(first.result, Err(RequestError::CollectionTooLarge { .. })) || !may_page(backend, &request) {
-        return first;
-    }
-    let mut pages = Pages { steps: &Through { door: backend, hung_up }, request: &request, receipt: None, removed: 0 };
-    let result = match removal_in(&request.op) {
-        Some(ListOp::Trim { start, stop }) => pages.trim(start, stop).await.map(|()| Reply::Bool(true)),
-        Some(ListOp::Remove { count, value }) => {
-            pages.search(count, &value).await.map(|()| Reply::Integer(pages.removed as i64))
+                self.search(count, &value).await.map(|()| Reply::Integer(self.removed as i64))
+            }
+            _ => Err(RequestError::Protocol("expected an LTRIM or LREM".into())),
         }
-        _ => return first,
-    };
-    let result = result.map_err(|error| if pages.removed > 0 { error.in_part() } else { error });
-    Response { result, receipt: Receipt { unchanged: pages.removed == 0, ..pages.receipt.unwrap_or_default() } }
-}
-
-struct Pages<'a, S> {
-    steps: &'a S,
-    request: &'a Request,
-    receipt: Option<Receipt>,
-    removed: u64,
-}
-
-impl<S: StepExecutor> Pages<'_, S> {
-    async fn step(&mut self, op: ListOp) -> Result<Reply, RequestError> {
-        if self.steps.is_given_up() {
-            return Err(RequestError::given_up());
-        }
-        let op = op.into_op();
-        let op_id = (!op.is_read()).then(|| self.steps.step_id());
-        let Response { result, receipt } = self.steps.step(Request { op, op_id, ..self.request.clone() }).await;
-        self.receipt = self.receipt.take().into_iter().chain([receipt]).reduce(Receipt::and);
-        result
     }
 
     /// Returns a page of elements, and the cursor of the next page if one may follow.
@@ -103,7 +46,7 @@ impl<S: StepExecutor> Pages<'_, S> {
         skip: u64,
         limit: usize,
     ) -> Result<(Vec<Element>, Option<Bytes>), RequestError> {
-        let page = self.step(ListOp::Page { from, after, skip, limit: limit as u32 }).await?;
+        let page = self.step(ListOp::Page { from, after, skip, limit: limit as u32 }.into_op()).await?;
         list::page_of(&page).ok_or_else(|| RequestError::Protocol("expected a page of a list".into()))
     }
 
@@ -140,7 +83,7 @@ impl<S: StepExecutor> Pages<'_, S> {
         mut left: u64,
     ) -> Result<Option<Bytes>, RequestError> {
         loop {
-            let skip = left.min(SKIP_MAX);
+            let skip = left.min(H::SKIP_MAX);
             after = self.read(from, after, skip, 1).await?.0.pop().map(|element| element.id);
             if after.is_none() || skip == left {
                 return Ok(after);
@@ -150,7 +93,12 @@ impl<S: StepExecutor> Pages<'_, S> {
     }
 
     /// Removes elements, `batch` at a time. With a `value`, it spares those that have been given another one.
-    async fn remove(&mut self, mut ids: &[Bytes], value: Option<&Bytes>, mut batch: usize) -> Result<(), RequestError> {
+    async fn remove_ids(
+        &mut self,
+        mut ids: &[Bytes],
+        value: Option<&Bytes>,
+        mut batch: usize,
+    ) -> Result<(), RequestError> {
         batch = batch.min(VALUE_BYTES_MAX / value.map_or(1, |value| value.len().max(1))).max(1);
         while !ids.is_empty() {
             let (these, rest) = ids.split_at(batch.min(ids.len()));
@@ -158,10 +106,9 @@ impl<S: StepExecutor> Pages<'_, S> {
                 Some(value) => ListOp::RemoveEqual { ids: these.to_vec(), value: value.clone() },
                 None => ListOp::RemoveIds { ids: these.to_vec() },
             };
-            match self.step(op).await {
-                Ok(Reply::Integer(count)) => (self.removed, ids) = (self.removed + count.unsigned_abs(), rest),
-                Ok(_) => return Err(RequestError::Protocol("expected the number of removed elements".into())),
-                Err(RequestError::CollectionTooLarge { .. }) if these.len() > 1 => batch = PAGE.min(these.len() / 2),
+            match self.remove(op.into_op()).await {
+                Ok(_) => ids = rest,
+                Err(RequestError::CollectionTooLarge { .. }) if these.len() > 1 => batch = H::PAGE.min(these.len() / 2),
                 Err(error) => return Err(error),
             }
         }
@@ -190,10 +137,10 @@ impl<S: StepExecutor> Pages<'_, S> {
     async fn sweep(&mut self, from: End, outermost: &Bytes, goes: impl Fn(&Bytes) -> bool) -> Result<(), RequestError> {
         let mut after = None;
         loop {
-            let (elements, next) = self.read(from, after, 0, PAGE).await?;
+            let (elements, next) = self.read(from, after, 0, H::PAGE).await?;
             let ids = elements.into_iter().map(|element| element.id).take_while(&goes);
             let ids: Vec<Bytes> = ids.filter(|id| !from.precedes(id, outermost)).collect();
-            self.remove(&ids, None, PAGE).await?;
+            self.remove_ids(&ids, None, H::PAGE).await?;
             after = next.filter(&goes);
             if after.is_none() {
                 return Ok(());
@@ -208,15 +155,17 @@ impl<S: StepExecutor> Pages<'_, S> {
         let Some(farthest) = self.id_at(if count < 0 { 0 } else { -1 }).await? else { return Ok(()) };
         let (mut after, mut ids) = (None, Vec::new());
         loop {
-            let (elements, next) = self.read(from, after, 0, PAGE).await?;
+            let (elements, next) = self.read(from, after, 0, H::PAGE).await?;
             let missing = wanted - self.removed - ids.len() as u64;
             let matches = elements.into_iter().filter(|it| it.value == value && !from.precedes(&farthest, &it.id));
-            ids.extend(matches.map(|element| element.id).take(missing.min(PAGE as u64) as usize));
+            ids.extend(matches.map(|element| element.id).take(missing.min(H::PAGE as u64) as usize));
             let has_all = self.removed + ids.len() as u64 == wanted;
             after = if has_all { ids.last().cloned() } else { next }.filter(|id| from.precedes(id, &farthest));
-            if has_all || after.is_none() || ids.len() > ATOMIC_MAX {
-                let batch = if self.removed == 0 && ids.len() <= ATOMIC_MAX { ATOMIC_MAX } else { PAGE };
-                self.remove(&std::mem::take(&mut ids), Some(value), batch).await?;
+            if has_all || after.is_none() || ids.len() > H::ATOMIC_MAX {
+                // Without holds, only a single request is atomic.
+                let is_atomic = self.removed == 0 && (H::PAGE + 1..=H::ATOMIC_MAX).contains(&ids.len());
+                let batch = if is_atomic && !self.holder.hold(ids.len()).await? { H::ATOMIC_MAX } else { H::PAGE };
+                self.remove_ids(&std::mem::take(&mut ids), Some(value), batch).await?;
             }
             if after.is_none() || self.removed == wanted {
                 return Ok(());
@@ -235,8 +184,32 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::data::consistency::Receipt;
     use crate::data::id::OpId;
-    use crate::data::op::Key;
+    use crate::data::op::{Key, Op, Request, Response};
+    use crate::data::operation::Operation;
+    use crate::host::paged_delete::StepExecutor;
+    use crate::wire::carriers::op::Decoded;
+
+    impl Holder for Busy {
+        const PAGE: usize = 3;
+        const SKIP_MAX: u64 = 4;
+        const ATOMIC_MAX: usize = 5;
+
+        async fn hold(&self, _: usize) -> Result<bool, RequestError> {
+            Ok(true)
+        }
+    }
+
+    impl Holder for Growing {
+        const PAGE: usize = 3;
+        const SKIP_MAX: u64 = 4;
+        const ATOMIC_MAX: usize = 5;
+
+        async fn hold(&self, _: usize) -> Result<bool, RequestError> {
+            Ok(false)
+        }
+    }
 
     /// A list by ID, to both ends of which another client pushes `a` before each removal.
     struct Busy(Mutex<BTreeMap<u16, Bytes>>);
@@ -278,10 +251,10 @@ mod tests {
     }
 
     /// Returns the indexes of the `values` that remain after `run`, and the number that it has removed.
-    fn remaining(values: &[&'static str], run: impl FnOnce(&mut Pages<Busy>)) -> (Vec<usize>, u64) {
+    fn remaining(values: &[&'static str], run: impl FnOnce(&mut Steps<Busy>)) -> (Vec<usize>, u64) {
         let steps = Busy(Mutex::new((FIRST..).zip(values.iter().map(|value| Bytes::from(*value))).collect()));
-        let mut pages =
-            Pages { steps: &steps, request: &Request::new(Key::new("k"), Op::Get), receipt: None, removed: 0 };
+        let request = Request::new(Key::new("k"), Op::Get);
+        let mut pages = Steps::new(&steps, &request);
         run(&mut pages);
         let left = steps.0.lock().unwrap().range(FIRST..2 * FIRST).map(|(id, _)| usize::from(id - FIRST)).collect();
         (left, pages.removed)
@@ -307,8 +280,8 @@ mod tests {
     fn a_push_between_the_searches_for_the_two_borders_does_not_narrow_the_range() {
         for (start, stop, kept) in [(1, 1, 1..2), (2, 8, 2..9), (-4, -2, 6..9)] {
             let steps = Growing(Busy(Mutex::new((FIRST..FIRST + 10).map(|id| (id, "a".into())).collect())), 0.into());
-            let mut pages =
-                Pages { steps: &steps, request: &Request::new(Key::new("k"), Op::Get), receipt: None, removed: 0 };
+            let request = Request::new(Key::new("k"), Op::Get);
+            let mut pages = Steps::new(&steps, &request);
             pages.trim(start, stop).now_or_never().unwrap().unwrap();
             assert!(steps.0.0.lock().unwrap().range(FIRST..2 * FIRST).map(|(id, _)| id - FIRST).eq(kept));
         }
@@ -317,7 +290,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_trim_keeps_the_range_and_later_pushes(length in 0..20_i64, start in -22..22_i64, stop in -22..22_i64) {
-            let trim = |pages: &mut Pages<Busy>| pages.trim(start, stop).now_or_never().unwrap().unwrap();
+            let trim = |pages: &mut Steps<Busy>| pages.trim(start, stop).now_or_never().unwrap().unwrap();
             let absolute = |index| if index < 0 { index + length } else { index };
             let kept: Vec<usize> = (absolute(start).max(0)..=absolute(stop).min(length - 1)).map(|at| at as usize).collect();
             let removed = length as u64 - kept.len() as u64;
@@ -326,7 +299,7 @@ mod tests {
 
         #[test]
         fn a_search_removes_the_outermost_matches(values in prop::collection::vec(prop::sample::select(&["a", "b"]), 0..30), count in -9..9_i64) {
-            let search = |pages: &mut Pages<Busy>| pages.search(count, &"a".into()).now_or_never().unwrap().unwrap();
+            let search = |pages: &mut Steps<Busy>| pages.search(count, &"a".into()).now_or_never().unwrap().unwrap();
             let mut matches: Vec<usize> = (0..values.len()).filter(|at| values[*at] == "a").collect();
             if count < 0 {
                 matches.reverse();

@@ -1,4 +1,4 @@
-//! Runs the operations on a stream that may need several requests: a long range, a long exact trim, and the operations of a
+//! Runs the operations on a stream that may need several requests: a long range, and the operations of a
 //! group that return the rest of their work. Other commands on the stream run between the requests.
 
 use crate::api::backend::Backend;
@@ -7,19 +7,15 @@ use crate::api::resp::retry::derived;
 use crate::data::consistency::Receipt;
 use crate::data::op::{Op, Reply, Request, RequestError, Response};
 use crate::data::operation::Operation;
-use crate::data::stream::{Span, StreamOp, Trim};
+use crate::data::stream::{Span, StreamOp};
 use crate::data::stream_group::{GroupAction, GroupOp, GroupReply};
 use crate::data::types::Type;
 use crate::wire::carriers::op::{Decoded, carried_type, is_group_op};
 use crate::wire::carriers::reply::stream_reply;
 
-/// The most entries that one page of a trim removes.
-const TRIM_PAGE: u64 = 2_048;
-
 #[derive(Clone, Copy, PartialEq)]
 pub(in crate::api::resp) enum Paged {
     Range(Span),
-    Trim(Trim),
     Group,
 }
 
@@ -27,11 +23,10 @@ impl Paged {
     /// Returns the way in which `op` continues, unless one request is always enough. It does not decode an `XADD`.
     pub fn of(op: &Op) -> Option<Self> {
         use GroupAction::{DeleteConsumer, Destroy, Read, Reread};
-        let may_page = carried_type(op) == Some(Type::Stream) && (op.is_read() || op.only_removes() || is_group_op(op));
+        let may_page = carried_type(op) == Some(Type::Stream) && (op.is_read() || is_group_op(op));
         let decoded = may_page.then(|| Decoded::new(op))?;
         match decoded.operation(op) {
             Operation::Stream(&StreamOp::Range(span)) if span.count > 1 => Some(Self::Range(span)),
-            Operation::Stream(&StreamOp::Trim(trim)) if !trim.is_approximate => Some(Self::Trim(trim)),
             // A `Reread` is one request, but one command can make many, so their replies must count against its budget.
             Operation::Group(GroupOp {
                 action: Destroy | DeleteConsumer { .. } | Read { .. } | Reread { .. }, ..
@@ -43,14 +38,9 @@ impl Paged {
     /// Runs `request` to its end. The timeout applies to each page.
     pub async fn submit<B: Backend>(self, backend: &B, request: Request, budget: &Budget) -> Response {
         let Response { result, receipt } = backend.submit(request.clone(), &budget.hung_up).await;
-        // A serial trim is atomic, and a retry of a trim in pages could remove further entries.
-        let may_split = |request: &Request| !request.remember && !backend.is_serial(&request.key);
         let mut pages = Pages { backend, budget, request, receipt };
         let result = match (self, result) {
             (Self::Range(span), Err(RequestError::CollectionTooLarge { .. })) => pages.range(span).await,
-            (Self::Trim(trim), Err(RequestError::CollectionTooLarge { .. })) if may_split(&pages.request) => {
-                pages.trim(trim).await
-            }
             (Self::Group, Ok(first)) => pages.finish(first).await,
             (_, result) => result.inspect(|reply| budget.take_reply(reply)),
         };
@@ -97,25 +87,6 @@ impl<B: Backend> Pages<'_, B> {
             }
         }
         Ok(Reply::Pairs(entries))
-    }
-
-    /// Removes pages until one is short, and then the whole rest. Busy writers could keep every page from being empty.
-    async fn trim(&mut self, trim: Trim) -> Result<Reply, RequestError> {
-        let (mut removed, mut limit) = (0, TRIM_PAGE);
-        let error = loop {
-            if self.budget.hung_up.has_begun() {
-                break RequestError::given_up();
-            }
-            match self.step(StreamOp::Trim(Trim { limit, ..trim }).into_op()).await {
-                Ok(Reply::Integer(count)) if count == 0 || limit == 0 => return Ok(Reply::Integer(removed + count)),
-                Ok(Reply::Integer(count)) if count.unsigned_abs() < limit => (removed, limit) = (removed + count, 0),
-                Ok(Reply::Integer(count)) => removed += count,
-                Ok(_) => break RequestError::Protocol("expected the number of removed entries".into()),
-                Err(RequestError::CollectionTooLarge { .. }) if limit == 0 => limit = TRIM_PAGE,
-                Err(error) => break error,
-            }
-        };
-        Err(if removed > 0 { error.in_part() } else { error })
     }
 
     /// Sends the rest of a group's operation until none remains.

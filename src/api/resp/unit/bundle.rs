@@ -14,7 +14,7 @@ use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::execute::{self, action_request, send_action};
 use crate::api::resp::guarantees::Guarantees;
 use crate::api::resp::keys::paged_stream::Paged;
-use crate::api::resp::keys::{paged_read, paged_removal};
+use crate::api::resp::keys::{long_removal, paged_read};
 use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::pop::Source;
 use crate::api::resp::protocol::outcome::{Answer, ErrorReply};
@@ -135,7 +135,7 @@ impl Runner {
     /// Returns the first attempt of a command, for a bundle.
     pub(super) fn command(&self, key: Key, op: Op, terms: &RequestOptions) -> Command {
         let request = execute::request(&self.backend, key, op, terms, 0);
-        let Request { key, op, op_id, .. } = paged_removal::first_attempt(&self.backend, request);
+        let Request { key, op, op_id, .. } = long_removal::first_attempt(&self.backend, request);
         Command { key, op, op_id, is_timed: false, releases: false }
     }
 

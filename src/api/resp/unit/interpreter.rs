@@ -11,10 +11,11 @@ use serde::{Deserialize, Serialize};
 use super::bundle::destroys;
 use super::command_list::CommandList;
 use super::script::{Invocation, not_allowed};
+use super::write_back::WriteBack;
 use crate::api::backend::Backend;
 use crate::api::resp::cluster::node_info;
 use crate::api::resp::dispatch::Resolved;
-use crate::api::resp::keys::{paged_read, paged_removal};
+use crate::api::resp::keys::{long_removal, paged_read};
 use crate::api::resp::lua::{self, Failure, Job, Pool};
 use crate::api::resp::plan::{Many, Part, Plan};
 use crate::api::resp::protocol::frame::{Frame, Version};
@@ -194,7 +195,7 @@ impl<B: Backend> Interpreter for LaneInterpreter<B> {
             invocation,
             declared,
             caller,
-            request,
+            requests: WriteBack::new(request, wall_ms),
             venue,
             additions: 0,
             destructions: 0,
@@ -205,6 +206,7 @@ impl<B: Backend> Interpreter for LaneInterpreter<B> {
             Venue::Commands => self.run_list(&mut run, &inputs.1, until_us),
             _ => self.run_lua(&mut run, inputs, until_us).map(|reply| (reply, false)),
         };
+        let ended = ended.and_then(|ended| run.requests.flush().map(|()| ended).ok_or(Decline::Unfit.into()));
         // No rollback could undo an entry of the `ACL LOG`, so the driver runs the script and records the refusal.
         if run.caller.has_unrecorded_refusal() {
             return Err(Decline::NotNow.into());
@@ -229,7 +231,7 @@ struct Run<'a> {
     /// The sorted keys of the bundle.
     declared: &'a [Key],
     caller: Caller,
-    request: &'a mut dyn FnMut(Key, Op, Destination) -> Option<Response>,
+    requests: WriteBack<'a>,
     venue: Venue,
     /// The number of requests that have stored data, and of those that have removed or replaced some.
     additions: usize,
@@ -300,7 +302,7 @@ impl Run<'_> {
                 Plan::Now(frame) => {
                     if self.result.writes == writes_before && !matches!(frame, Frame::Error(_)) {
                         for (key, op) in confirmations.into_values() {
-                            (self.request)(key, op, Destination::Reply)?.result.ok()?;
+                            self.requests.request(key, op, Destination::Reply)?.result.ok()?;
                         }
                     }
                     return Some(frame);
@@ -329,11 +331,11 @@ impl Run<'_> {
         let op = match op {
             Op::SetLength => quick_length(Collection::Members),
             Op::HashLength => quick_length(Collection::Fields),
-            op => paged_removal::failing_early(op),
+            op => long_removal::failing_early(op),
         };
         let (is_addition, is_destructive, is_of_group) = (!op.only_removes(), destroys(&op), is_group_op(&op));
         let destination = if op.only_removes() { removals } else { Destination::Reply };
-        let Response { result, receipt } = (self.request)(key, op, destination)?;
+        let Response { result, receipt } = self.requests.request(key, op, destination)?;
         if is_write && result.is_ok() && !receipt.unchanged {
             self.result.writes += 1;
             self.additions += usize::from(is_addition);

@@ -28,6 +28,7 @@ mod stamps;
 mod step;
 pub(super) mod transaction;
 mod watch;
+mod write_back;
 mod zone;
 
 use std::pin::Pin;

@@ -19,6 +19,7 @@ use crate::data::consistency::Consistency;
 use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{Key, KeyLocation, Outcome, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::host::clock::mono_us;
+use crate::host::member::Member;
 use crate::host::reply::{HungUp, Reply};
 use crate::host::runtime;
 use crate::host::stall_detector::Absence;
@@ -181,6 +182,14 @@ impl Backend for Routed {
         matches!(self.route, Route::Serial(_))
             || self.sender.guarantees.serial == Some(true)
             || self.sender.backend.is_serial(key)
+    }
+
+    fn node(&self) -> Option<&dyn Member> {
+        self.sender.backend.member()
+    }
+
+    fn holds_keys(&self) -> bool {
+        matches!(self.route, Route::Locks(_))
     }
 
     fn consistency_of(&self, key: &Key, asked: Consistency) -> Consistency {

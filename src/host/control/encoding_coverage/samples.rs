@@ -657,7 +657,9 @@ fn the_samples_of_version_10_keep_their_encodings() {
         FeedBody::Surveyed { asked: Partition(2), summary: Some(summary), other_lanes: vec![Partition(3)] },
         FeedBody::AskFolded(feed::Question { namespace: Namespace(2), position: None, limit: 4 }, folded),
     ];
-    let actual = pin("LevelBody", bodies.map(|body| LevelBody::Feed { ticket: 7, body })) + &together();
+    let actual = pin("LevelBody", bodies.map(|body| LevelBody::Feed { ticket: 7, body }))
+        + &together()
+        + &pin("Envelope", [Envelope { action: Action::Hold(LockId { unit: 2, node: NodeId(3) }), op: Op::Exists }]);
     let golden = super::read(Path::new("tests/compat/version-10/messages.txt"));
     assert!(actual == golden, "an encoding has changed; this build writes:\n{actual}");
 }

@@ -20,9 +20,7 @@ use crate::node::replica::garbage::{Abridgement, Omit, may_be_omitted};
 use crate::node::types::generation::named_by;
 use crate::node::types::needs::Handling;
 use crate::storage::StoreError;
-use crate::wire::carriers::group::Lookup;
-use crate::wire::carriers::scope::Window;
-use crate::wire::carriers::stretch::Stretch;
+use crate::wire::carriers;
 use crate::wire::message::Scope;
 
 /// A write reads all rows if the other owners lack more dots than this.
@@ -116,7 +114,7 @@ pub(super) fn reconcile(
         local.held.rows = read(cx, running, scope)?;
     }
     // A walk compares the entries that an index has selected in its own way.
-    let is_indexed = Window::of(scope).is_some() || Stretch::of(scope).is_some() || Lookup::of(scope).is_some();
+    let is_indexed = carriers::is_indexed(scope);
     let is_supplied =
         |path: &Path| if is_indexed { path.component == Component::Deadline } else { may_be_omitted(path.component) };
     let listed = replies.values().flat_map(|reply| reply.rows.keys()).chain(&unshared).filter(|path| is_supplied(path));

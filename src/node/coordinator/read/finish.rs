@@ -259,7 +259,7 @@ pub(in crate::node::coordinator) fn others(
         return Ok(gathered);
     }
     let (key, wall_ms) = (&request.key, cx.now.wall_ms);
-    let mut local = Object::new(if replaces && has_too_many_entries(cx, key)? {
+    let mut local = Object::new(if replaces && has_too_many_entries(cx, key, None)? {
         cx.replica.read_visible(cx.overlay, key, wall_ms, cx.options.entries_max + 1)?
     } else {
         let (scope, omit) = if replaces { (Scope::Everything, Omit::Removed) } else { (Scope::Glance, Omit::Expired) };

@@ -135,7 +135,10 @@ pub(in crate::node::coordinator) fn start_reading(
             Err(error) => Ok(Next::Finish(running, Err(error))),
         };
     }
-    if owner && running.needs.handling == Handling::DeletesAll && has_too_many_entries(cx, &request.key)? {
+    if owner
+        && running.needs.handling == Handling::DeletesAll
+        && has_too_many_entries(cx, &request.key, running.removal_budget(cx))?
+    {
         if request.fresh && !request.op_id.is_some_and(|op_id| cx.replica.knows_recent(op_id)) {
             return Ok(Next::Finish(running, Err(too_many_entries(cx))));
         }
@@ -683,10 +686,14 @@ fn is_lagging(cx: &mut RequestContext, partition: Partition) -> Result<bool, Sto
     Ok(!state.novice && !state.tail_lost && (state.behind || cx.exchange.is_lagging(partition, &state.seen, peers)))
 }
 
-/// Returns true if the local replica holds more entries of the key than one request may delete or replace.
-pub(super) fn has_too_many_entries(cx: &mut RequestContext, key: &Key) -> Result<bool, StoreError> {
+/// Returns true if the local replica holds more entries of the key than one request may delete or replace, or than its `budget`.
+pub(super) fn has_too_many_entries(
+    cx: &mut RequestContext,
+    key: &Key,
+    budget: Option<usize>,
+) -> Result<bool, StoreError> {
     Ok(!cx.replica.is_plain_text(cx.overlay, key)?
-        && cx.replica.has_more_entries(cx.overlay, key, cx.options.entries_max, ENTRIES_BYTES_MAX)?)
+        && cx.replica.has_more_entries(cx.overlay, key, budget.unwrap_or(cx.options.entries_max), ENTRIES_BYTES_MAX)?)
 }
 
 /// Returns the other owners that are up and that the read phase has not asked yet.

@@ -9,16 +9,17 @@ use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::operation::Operation;
 use crate::node::coordinator::context::RequestContext;
+use crate::node::coordinator::errors::too_many_entries;
 use crate::node::coordinator::next::{Next, Step};
 use crate::node::coordinator::request::{InFlightRequest, Paging, Stage};
 use crate::node::coordinator::restart::Restart;
+use crate::node::coordinator::unit::lock::Part;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::types::walk::{Progress, WalkLimits};
+use crate::ring::capability::Capability;
 use crate::storage::StoreError;
-use crate::wire::message::{PAGE_BYTES, Scope};
-
-/// A collection with fewer rows than this may be read whole, which needs only one read phase even if the owners disagree.
-const WHOLE_ROWS: usize = 256;
+use crate::wire::carriers::step_role::StepRole;
+use crate::wire::message::{PAGE_BYTES, STEP_ROWS, Scope};
 
 /// The limit for a confirmed copy, on which a second phase is cheap.
 const CONFIRMED_WHOLE_ROWS: usize = 16;
@@ -37,6 +38,20 @@ pub(in crate::node::coordinator) enum Phases {
     Remote,
 }
 
+impl InFlightRequest {
+    /// Returns the most entries that a write may select, if its sender can run a larger one in steps. The driver of a bundle always can.
+    ///
+    /// A repeated write has no budget. Its first attempt may still run, and would not recognize the steps as its retry.
+    pub(super) fn removal_budget(&self, cx: &RequestContext) -> Option<usize> {
+        let may_split = self.decoded.step_role() == Some(StepRole::Whole) && self.request.fresh
+            || self.unit.part == Part::Tried && !self.needs.is_read() && cx.view.has(Capability::SteppedRemovals);
+        let applies = may_split
+            && cx.replica.incarnation != Incarnation::SERIAL
+            && cx.options.planted != InjectedBug::RemovalsUnsplit;
+        applies.then(|| STEP_ROWS.min(cx.options.entries_max))
+    }
+}
+
 /// Returns the rows that a request reads next. If the operation needs a walk, first starts it in `paging`. `owner` is `None`
 /// on a fallback node.
 pub(in crate::node::coordinator) fn scope(
@@ -49,14 +64,8 @@ pub(in crate::node::coordinator) fn scope(
     if let Some(scope) = &paging.retry_scope {
         return Ok(scope.clone());
     }
-    let whole_rows = WHOLE_ROWS.min(cx.options.entries_max);
-    let limits = WalkLimits {
-        whole_entries: whole_rows as u32,
-        reply_bytes: cx.options.message_bytes_max / 2,
-        planted: cx.options.planted,
-    };
     if paging.walk.is_none()
-        && let Some(mut walk) = operation.walk(limits)
+        && let Some(mut walk) = operation.walk(WalkLimits::of(cx.options))
     {
         if let Some(phases) = owner {
             let most = if phases == Phases::Local { CONFIRMED_WHOLE_ROWS } else { usize::MAX };
@@ -106,6 +115,9 @@ pub(in crate::node::coordinator) fn walk(
                 running.receipt.acks = acks;
             }
             Ok(Continue((running, rows, skipped)))
+        }
+        Ok(Progress::Continues) if running.removal_budget(cx).is_some_and(|rows| walk.selected() >= rows) => {
+            Ok(Break(Next::Finish(running, Err(too_many_entries(cx)))))
         }
         Ok(Progress::Continues) => {
             running.paging.walk = Some(walk);

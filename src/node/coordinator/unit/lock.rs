@@ -411,6 +411,10 @@ impl Units {
         if running.unit.has_started || running.unit.part != Part::None {
             return Ok(Continue(running));
         }
+        // The request has reached the owner that it names.
+        if let Some(action @ &mut Action::Hold(LockId { unit, .. })) = running.unit.action.as_deref_mut() {
+            *action = Action::Lock { unit, claim: Claim::Firm, waited_us: 0, wait_us: REPORT_AFTER_US };
+        }
 
         let (key, now_us) = (&running.request.key, cx.now.mono_us);
         let (view, me) = (cx.view, cx.options.me);
@@ -464,7 +468,9 @@ impl Units {
                 }
                 Err(lost())
             }
-            Some(Action::LockAndConfirm { .. } | Action::Defer(_)) => unreachable!("a role holds the basic form"),
+            Some(Action::LockAndConfirm { .. } | Action::Defer(_) | Action::Hold(_)) => {
+                unreachable!("a role holds the basic form")
+            }
             Some(Action::Step { .. } | Action::Take { .. }) => Err(RequestError::Overloaded(DECLINED.into())),
             Some(Action::Settle { .. }) => {
                 Err(RequestError::Disconnected { node: view.name_of(me).to_string(), mutation: true })

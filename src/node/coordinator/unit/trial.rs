@@ -25,6 +25,9 @@ use crate::wire::carriers::op::Decoded;
 use crate::wire::message::PAGE_PLACES;
 use crate::wire::unit::{Action, LockId};
 
+/// One command reads and writes a string at most this often.
+const STRING_ACCESSES: usize = 3;
+
 /// The end of one command within a trial.
 #[allow(clippy::large_enum_variant)]
 pub(in crate::node::coordinator) enum Done {
@@ -97,6 +100,8 @@ struct Trial<'a> {
     writes: Vec<(usize, StoredWrite)>,
     /// The size of those writes in a message.
     bytes: usize,
+    /// The size of the strings that the commands have read or written.
+    string_bytes: usize,
     kept: Option<Bytes>,
 }
 
@@ -119,6 +124,7 @@ pub(in crate::node::coordinator) fn try_bundle(
         receipt,
         writes,
         bytes: 0,
+        string_bytes: 0,
         kept: None,
     };
     let reply_max = BYTES_MAX.min(cx.options.message_bytes_max / 2);
@@ -255,6 +261,7 @@ impl Trial<'_> {
             }
             self.keys.push(key.clone());
         }
+        self.string_bytes += if let Op::Set { value, .. } = &op { value.len() } else { 0 };
         let Request { consistency, timeout_us, .. } = bundle.request;
         let request = Request { consistency, timeout_us, op_id, fresh: true, remember, ..Request::new(key, op) };
         let response = match self.start(cx, request).map_err(Stop::Failed)?.ok_or(NOT_NOW)? {
@@ -268,9 +275,12 @@ impl Trial<'_> {
         if !cx.view.has(Capability::WholeBundles) && destination == Destination::OtherKey {
             return Err(UNFIT);
         }
-        // The message also needs room for the stored replies.
-        let is_too_large = self.bytes > BYTES_MAX.min(cx.options.message_bytes_max / 4);
-        if is_too_large || self.savepoint.bytes_since(cx.overlay) > BYTES_MAX { Err(UNFIT) } else { Ok(response) }
+        self.string_bytes += if let Ok(Reply::Value(Some(value))) = &response.result { value.len() } else { 0 };
+        // A string is only copied, so it is far cheaper than rows of its size. The message also needs room for the stored replies.
+        let strings = self.string_bytes.min(cx.options.message_bytes_max / 2);
+        let is_too_large = self.bytes > (BYTES_MAX + strings).min(cx.options.message_bytes_max / 4)
+            || self.savepoint.bytes_since(cx.overlay) > BYTES_MAX + STRING_ACCESSES * strings;
+        if is_too_large { Err(UNFIT) } else { Ok(response) }
     }
 
     /// Coordinates one request. Returns `None`, and drops the request, if it has begun to wait.

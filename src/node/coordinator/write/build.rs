@@ -28,7 +28,7 @@ use crate::node::replica::DotAllocator;
 use crate::node::replica::garbage::Omit;
 use crate::node::replica::misplaced::EntryHeld;
 use crate::node::types::check_sizes;
-use crate::node::types::events::notices;
+use crate::node::types::events::{as_part, notices};
 use crate::node::types::facts::{Facts, Found};
 use crate::node::types::generation::basis;
 use crate::node::types::generation_pool::GenerationPool;
@@ -36,6 +36,7 @@ use crate::node::types::key::deletes_key;
 use crate::node::types::mutations::Mutations;
 use crate::node::types::needs::{Handling, Placement};
 use crate::storage::StoreError;
+use crate::wire::carriers::step_role::StepRole;
 use crate::wire::codec;
 use crate::wire::message::{RepairRow, Scope};
 
@@ -102,6 +103,9 @@ pub(in crate::node::coordinator) fn store_write(
             }
             WriteDecision::Refuse(_) | WriteDecision::WrongType(_) | WriteDecision::Restart(_) => Vec::new(),
         };
+        if running.decoded.step_role() == Some(StepRole::Part) {
+            running.notices = as_part(std::mem::take(&mut running.notices), running.operation());
+        }
     }
     match decision {
         WriteDecision::Refuse(error) => Ok(Next::Finish(running, Err(error))),

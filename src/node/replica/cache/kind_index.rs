@@ -17,7 +17,7 @@ use crate::data::id::Partition;
 use crate::data::path::{Component, split_row_key};
 use crate::node::replica::Overlay;
 use crate::node::replica::keys::upper_bound;
-use crate::storage::{Extent, Space, StoreError};
+use crate::storage::{Space, StoreError};
 
 /// The number of low bits of an index entry that flag row kinds, one bit per kind. The high bits are the bucket number.
 const KIND_BITS: u32 = Component::ALL.len() as u32;
@@ -142,16 +142,6 @@ impl KindIndex {
     pub fn forget(&mut self, partition: Partition) {
         let dropped = self.partitions.get_mut(usize::from(partition.0)).map(std::mem::take);
         self.entries -= dropped.map_or(0, |buckets| buckets.entries.len());
-    }
-
-    /// Returns roughly the rows that the next [`KindIndex::extend`] of a partition reads, if it reads any.
-    pub fn next_extent(&self, partition: Partition) -> Option<Extent> {
-        let covered = self.partitions.get(usize::from(partition.0)).map_or(0, |buckets| buckets.covered);
-        let start = partition.0.to_be_bytes();
-        (covered < BUCKETS && self.entries < self.entries_max / 4 * 3).then(|| {
-            let from = [&start[..], &(covered << KIND_BITS).to_be_bytes()].concat();
-            Extent::range(Space::Rows, from, upper_bound(&start), usize::MAX).within_bytes(STEP_BYTES)
-        })
     }
 
     /// Indexes the next few buckets of a key's partition, after the index could not answer a lookup of that key. Does

@@ -308,14 +308,14 @@ impl Replica {
         Ok(collected)
     }
 
-    /// Returns the rows that the next step from `position` is going to read, so that the host can load them first.
-    pub(crate) fn collection_extents(
+    /// Reads the notes of the next step from `position`, and announces their rows.
+    pub(crate) fn rehearse_collection(
         &self,
         overlay: &Overlay,
         partition: Partition,
         cut: &GcBounds,
         position: &Position,
-    ) -> Result<Vec<Extent>, StoreError> {
+    ) -> Result<(), StoreError> {
         let rows_of = |key: &Key, after: Option<&Vec<u8>>, rows_max| {
             let prefix = key_prefix(partition, key);
             Extent::range(
@@ -326,9 +326,9 @@ impl Replica {
             )
         };
         if let Some((key, after)) = position.closing.as_ref().map(Closing::place) {
-            return Ok(vec![rows_of(key, after, STEP_MAX + 1)]);
+            return overlay.expect([rows_of(key, after, STEP_MAX + 1)]);
         } else if position.markers.is_some() || position.notes_done {
-            return Ok(Vec::new());
+            return Ok(());
         }
         let mut extents = Vec::new();
         for (note, _) in self.notes(overlay, partition, cut, position)? {
@@ -338,7 +338,7 @@ impl Replica {
             };
             extents.extend([Extent::row(at.to_vec()), rows_of(&key, None, FIRST_ROWS)]);
         }
-        Ok(extents)
+        overlay.expect(extents)
     }
 
     fn reschedule_note(

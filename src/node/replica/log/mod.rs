@@ -28,8 +28,8 @@ use crate::data::path::{Component, Path, key_prefix, row_key};
 use crate::data::row::Row;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::capability::Capability;
-use crate::storage::{Space, StoreError};
-use crate::wire::message::LogRow;
+use crate::storage::{Extent, Space, StoreError};
+use crate::wire::message::{LogRow, STEP_ROWS};
 
 use super::keys::{log_key, parse_log_key};
 use super::sync::size;
@@ -152,6 +152,15 @@ impl Replica {
                 wanted.insert(dot, decode::<LogEntry>(value, "a log entry")?);
                 Ok(wanted.len() < entries_max)
             })?;
+            overlay.expect(
+                wanted
+                    .values()
+                    .flat_map(|entry| {
+                        let prefix = key_prefix(partition, &entry.key);
+                        entry.paths.iter().map(move |path| Extent::row(row_key(&prefix, path)))
+                    })
+                    .take(STEP_ROWS),
+            )?;
             let cut_at = wanted.keys().nth(entries_max - 1).map(|dot| dot.counter);
             while let Some((dot, entry)) = wanted.pop_first() {
                 if included.contains(&dot) {

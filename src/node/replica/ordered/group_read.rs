@@ -7,7 +7,7 @@ use super::score_index::pending_elements;
 use crate::data::context::Interval;
 use crate::data::id::Dot;
 use crate::data::op::Key;
-use crate::data::path::{Path, key_prefix, lookup_key};
+use crate::data::path::{Path, key_prefix, lookup_key, row_key};
 use crate::data::row::Row;
 use crate::data::section::Section;
 use crate::data::stream::StreamId;
@@ -15,7 +15,7 @@ use crate::node::replica::garbage::Abridgement;
 use crate::node::replica::{Overlay, Replica, corrupt, get_row, try_scan};
 use crate::node::types::group::delivery::interleave;
 use crate::node::types::group::rows::Group;
-use crate::storage::{Space, StoreError};
+use crate::storage::{Extent, Space, StoreError};
 use crate::wire::carriers::group::{Cursor, Lookup, Report};
 use crate::wire::message::{PAGE_BYTES, row_bytes};
 
@@ -66,6 +66,10 @@ impl Replica {
                 new.extend(first_new(overlay, &prefix, cursor, dots, limit, &mut report.examined)?);
             }
         }
+
+        let row_of = |section: &Section, id: &StreamId| Extent::row(row_key(&prefix, &section.path(&id.to_bytes())));
+        let entries = ids.iter().chain(new.iter().map(|(_, id, _)| id)).map(|id| row_of(&Section::ENTRIES, id));
+        overlay.expect(entries.chain(ids.iter().map(|id| row_of(&Section::pending(&group), id))))?;
 
         // Adds a row, and returns true if the page has space for another.
         let mut bytes = 0;

@@ -28,6 +28,7 @@ use super::score_index::{LIST_ENTRIES, LIST_HEADER, STREAM, TAG, section_start};
 use crate::data::id::mix64;
 use crate::data::list::End;
 use crate::data::object::Object;
+use crate::data::path::Path;
 use crate::data::row::{Generation, Row};
 use crate::data::section::Section;
 use crate::node::injected_bugs::InjectedBug;
@@ -35,7 +36,7 @@ use crate::node::replica::arena::Arena;
 use crate::node::replica::rules::Rulebook;
 use crate::node::replica::{Overlay, Replica, corrupt, decode, get_row};
 use crate::ring::capability::Capability;
-use crate::storage::{Space, StoreError};
+use crate::storage::{Extent, Space, StoreError};
 use crate::wire::codec;
 
 /// The first byte of an entry's value. A value with links starts with the codec's version instead.
@@ -209,6 +210,33 @@ fn add(
 }
 
 impl Replica {
+    /// Reads the index entries that a change of the rows at `paths` replaces.
+    pub(in crate::node::replica) fn rehearse_index_changes<'a>(
+        &mut self,
+        overlay: &Overlay,
+        row_prefix: &[u8],
+        paths: impl Iterator<Item = &'a Path>,
+    ) -> Result<(), StoreError> {
+        let mut sections = BTreeMap::<Section, Vec<&[u8]>>::new();
+        for (section, id) in paths.filter_map(|path| Section::split(&path.member)) {
+            sections.entry(section).or_default().push(id);
+        }
+        for (section, ids) in sections {
+            if section == Section::ENTRIES {
+                self.writers_head(overlay, row_prefix)?;
+            }
+            let prefix = index_prefix(row_prefix, &section);
+            for chain in self.list_head(overlay, row_prefix, &section)?.chains() {
+                let inside =
+                    ids.iter().filter(|id| !chain.is_beyond(End::Left, id) && !chain.is_beyond(End::Right, id));
+                overlay.expect(inside.map(|id| Extent::entry(Space::Meta, chain.key(&prefix, id).to_vec())))?;
+                // The removal of an end needs its neighbour too.
+                self.scores.ends.find(overlay, &prefix, chain, ids[0])?;
+            }
+        }
+        Ok(())
+    }
+
     /// Re-indexes the elements of one list that the current batch has changed. `changed` has their IDs, in order, and row keys.
     pub(super) fn index_list(
         &mut self,
@@ -237,6 +265,7 @@ impl Replica {
                 overlay.put(Space::Meta, key, value);
             }
         }
+        self.index_consumers(overlay, (row_prefix, section), changed, &rules.known)?;
         chains.retain(|chain| chain.ends[0].is_some());
         if !Capability::ShortIndexes.is_in(self.cluster_version) && *section == Section::LIST {
             chains.iter().try_for_each(|chain| legacy::link(overlay, prefix, chain, changed))?;

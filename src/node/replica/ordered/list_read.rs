@@ -12,7 +12,7 @@ use crate::data::context::{Context, Interval};
 use crate::data::id::Dot;
 use crate::data::list::End;
 use crate::data::op::Key;
-use crate::data::path::{Component, Path, key_prefix, lookup_key};
+use crate::data::path::{Component, Path, key_prefix, lookup_key, row_key};
 use crate::data::row::{Generation, Row};
 use crate::data::section::Section;
 use crate::node::injected_bugs::InjectedBug;
@@ -20,7 +20,7 @@ use crate::node::replica::garbage::Abridgement;
 use crate::node::replica::log::log_entry;
 use crate::node::replica::rules::Rulebook;
 use crate::node::replica::{Overlay, Replica, decode};
-use crate::storage::StoreError;
+use crate::storage::{Extent, StoreError};
 use crate::wire::carriers::stretch::{Change, Outline, Stretch};
 use crate::wire::message::{PAGE_BYTES, row_bytes};
 
@@ -44,6 +44,9 @@ impl Replica {
         rules.cover_generations(overlay, &prefix, &stretch.expired)?;
         let stretch = &Stretch { expired: self.skipped(&stretch.expired, &rules.known), ..stretch.clone() };
         let (entries, mut outline) = self.first_entries(overlay, &prefix, stretch, rules)?;
+        let listed = entries.iter().take(if stretch.counts_only { 0 } else { stretch.limit.max(1) as usize });
+        let uncopied = listed.filter(|entry| row_in(&entry.value).is_none());
+        overlay.expect(uncopied.map(|entry| Extent::row(row_key(&prefix, &stretch.part.section.path(&entry.id)))))?;
         let (mut rows, mut bytes) = (BTreeMap::new(), 0);
         for (ListEntry { id, value }, count) in entries.iter().zip(1..) {
             if !stretch.counts_only
@@ -72,7 +75,9 @@ impl Replica {
             rows.extend(element);
         }
         outline.changes.take_if(|_| changed_bytes > PAGE_BYTES);
-        for path in stretch.part.names.iter().map(|name| Path::new(Component::Field, name.clone())) {
+        let named = stretch.part.names.iter().map(|name| Path::new(Component::Field, name.clone()));
+        overlay.expect(named.clone().map(|path| Extent::row(row_key(&prefix, &path))))?;
+        for path in named {
             if let Some(row) = self.fetch_row(overlay, &lookup_key(&prefix, &path))? {
                 rules.cover(overlay, &prefix, [(&path, &row)])?;
                 rows.insert(path, row);

@@ -4,9 +4,10 @@
 //! a row, and `list_read` and `score_read` use them to find the rows of a range. `heads` keeps in memory what every such
 //! access needs first, `direct` answers a read from an index alone, and `legacy` has the entries that only earlier releases read.
 //! `dot_index` orders a stream's entries by dot, and `group_read` finds there the entries that are new to a consumer group.
-//! `backfill` indexes the rows that an earlier release could not.
+//! `consumer_index` finds a group's pending entries by consumer. `backfill` indexes the rows that an earlier release could not.
 
 pub(crate) mod backfill;
+pub(super) mod consumer_index;
 mod direct;
 mod dot_index;
 mod group_read;

@@ -10,7 +10,7 @@ use crate::data::id::Partition;
 use crate::data::object::Object;
 use crate::data::path::{Component, Path, row_key, row_prefix};
 use crate::data::row::Row;
-use crate::storage::{Space, StoreError};
+use crate::storage::{Extent, Space, StoreError};
 use crate::wire::codec;
 
 use crate::node::replica::keys::{log_range, tagged, upper_bound};
@@ -168,6 +168,11 @@ impl StoredRow {
         let field = self.path.field();
         retried.linked().map(|tally| Path::tally(field.as_deref(), generation, tally.incarnation)).collect()
     }
+}
+
+/// Describes the rows of the piece that starts at `from`.
+pub(crate) fn piece_extent(partition: Partition, from: &Bytes) -> Extent {
+    Extent { entries_max: PIECE_ROWS + 1, ..Replica::page_extent(partition, Some(from), PIECE_BYTES) }
 }
 
 /// Reads a partition's rows from `from` until `to`, [`PIECE_ROWS`] or [`PIECE_BYTES`]. If a size limit stopped the

@@ -32,7 +32,7 @@ use crate::data::path::{Component, Path, key_prefix, parse_row_key, row_key, row
 use crate::data::row::{Generation, Row, merge};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::cache::recent_ops::Known;
-use crate::storage::{Space, StoreError};
+use crate::storage::{Extent, Reuse, Space, StoreError};
 use crate::wire::codec;
 use crate::wire::message::{LogRow, RepairRow};
 
@@ -335,7 +335,16 @@ impl Replica {
         Ok(dropped)
     }
 
+    /// Describes about `bytes_max` bytes of a partition's rows from the row key `from` on, which a pass reads next.
+    pub(crate) fn page_extent(partition: Partition, from: Option<&Bytes>, bytes_max: usize) -> Extent {
+        let start = partition.0.to_be_bytes();
+        let from = from.map_or(&start[..], |from| (&from[..]).max(&start[..]));
+        let range = Extent::range(Space::Rows, from.to_vec(), upper_bound(&start), usize::MAX);
+        Extent { bytes_max, reuse: Reuse::Never, ..range }
+    }
+
     /// Returns about `bytes_max` bytes of a partition's rows in key order, starting after the row key `after`.
+
     pub fn row_page(
         &mut self,
         overlay: &Overlay,

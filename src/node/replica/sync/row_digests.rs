@@ -12,7 +12,7 @@ use crate::data::id::Partition;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::keys::upper_bound;
 use crate::node::replica::{Overlay, Replica, decode};
-use crate::storage::{Space, StoreError};
+use crate::storage::{Extent, Space, StoreError};
 use crate::wire::row_digests::{RowDigests, SyncPage};
 
 /// The rows of one bucket have about this many bytes, so the digests cost 2 % of the data. Large rows get
@@ -45,6 +45,11 @@ impl Buckets {
         }
         sums.into_iter().map(u64::to_le_bytes).collect()
     }
+}
+
+/// Describes the rows that the comparison of the page after `after` reads at most, at either replica.
+pub(crate) fn compared_extent(partition: Partition, after: Option<&Bytes>, page_bytes: usize) -> Extent {
+    Replica::page_extent(partition, after, 2 * COMPARED_PAGES * page_bytes)
 }
 
 /// Reads about `bytes_max` bytes of the partition's rows after `after`, up to `last`. Also returns true if more follow.

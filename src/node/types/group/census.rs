@@ -12,6 +12,7 @@ use crate::data::section::Section;
 use crate::data::stream::{Head, StreamId};
 use crate::data::stream_group::{Consumer, GroupInfo, GroupReply, Pending};
 use crate::node::types::stream::walk::Listed;
+use crate::wire::carriers::holdings::Holdings;
 
 /// A count lists this many rows, which makes it exact for a small section even while the owners differ.
 const COUNTED_ROWS: u64 = 64;
@@ -83,6 +84,15 @@ impl Task {
             self.consumer_named(row.consumer)?.pending += 1;
         }
         Ok(())
+    }
+
+    /// Like [`Self::count_pending`], with an owner's counts of all entries.
+    pub fn take_counts(&mut self, Holdings { counts, ends, .. }: Holdings) -> Result<Wanted, RequestError> {
+        self.census.ends = ends;
+        for (name, count) in counts {
+            self.consumer_named(name)?.pending = count;
+        }
+        Ok(Wanted::first(Section::consumers(&self.op.group), u64::MAX))
     }
 
     pub fn list_consumers(&mut self, page: &Page, listed: &Listed, rest: Option<Wanted>) -> Result<Next, RequestError> {

@@ -47,7 +47,7 @@ impl Task {
                 _ => return true,
             }
         }
-        false
+        matches!(self.op.action, Action::Reread { count, .. } if self.ids.len() as u64 >= DELIVERED_MAX.min(count))
     }
 
     /// Continues after a read of [`Wanted::Ids`].

@@ -1,12 +1,13 @@
 //! Consumer groups, whose state is stored in further rows of their stream. See `docs/design/consumer-groups.md`.
 //!
 //! `walk` runs the read phases, and `task` decides what each one reads. `delivery` selects new entries and moves the cursor,
-//! `claims` works on pending entries by ID, `census` answers the queries, and `rows` has the stored values.
+//! `claims` works on pending entries by ID, `census` answers the queries, `survey` compares the owners' counts by consumer, and `rows` has the stored values.
 
 mod census;
 mod claims;
 pub(crate) mod delivery;
 pub(crate) mod rows;
+mod survey;
 mod task;
 pub(crate) mod walk;
 

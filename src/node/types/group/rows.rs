@@ -149,6 +149,10 @@ impl PendingRow {
         decode::<Self>(value.payload.as_deref()?)?.entry
     }
 
+    pub fn consumer_of(value: &Register) -> Option<Bytes> {
+        Some(decode::<Self>(value.payload.as_deref()?)?.consumer)
+    }
+
     pub fn is_idle(&self, min_idle_ms: u64, wall_ms: u64) -> bool {
         wall_ms.saturating_sub(self.delivered_ms) >= min_idle_ms
     }

@@ -37,6 +37,12 @@ pub(super) enum Wanted {
         after: Option<Bytes>,
         limit: u64,
     },
+    /// Like `Rows` of the pending entries from the left, but only those of the operation's consumer. Without a consumer, only the
+    /// count of each.
+    Held {
+        after: Option<Bytes>,
+        limit: u64,
+    },
     /// The entries and pending entries of the first of [`Task::ids`].
     Ids,
     /// Up to this many entries that are new to the cursor, by default the stored one.
@@ -88,15 +94,18 @@ impl Task {
             let (section, after) = (Section::pending(&self.op.group), after.map(StreamId::to_bytes));
             Wanted::Rows { section, from: End::Left, after, limit }
         };
+        let held = |after: Option<StreamId>, limit: u64| Wanted::Held { after: after.map(StreamId::to_bytes), limit };
         match self.op.action {
             Action::Create { .. } | Action::SetId { .. } | Action::Groups => LAST_ENTRY,
             Action::Read { count, .. } => Wanted::New(None, count),
             Action::Export => Wanted::New(None, EXPORT_LOOKAHEAD),
-            Action::Destroy | Action::Consumers => pending(None, u64::MAX),
-            Action::DeleteConsumer { from, .. } => pending(from.predecessor(), u64::MAX),
+            Action::Destroy => pending(None, u64::MAX),
+            Action::Consumers => held(None, u64::MAX),
+            Action::DeleteConsumer { from, .. } => held(from.predecessor(), u64::MAX),
+            Action::Pending { from, count, consumer: Some(_), .. } => held(from.predecessor(), count),
             Action::Pending { from, count, consumer: None, min_idle_ms: 0, .. } => pending(from.predecessor(), count),
             Action::Pending { from, count, .. } => pending(from.predecessor(), count.max(256)),
-            Action::Reread { after, count, .. } => pending(Some(after), count.max(256)),
+            Action::Reread { after, count, .. } => held(Some(after), count),
             Action::AutoClaim { from, count, .. } => {
                 pending(from.predecessor(), count.saturating_mul(10).saturating_add(1))
             }
@@ -107,6 +116,11 @@ impl Task {
                 Wanted::Ids
             }
         }
+    }
+
+    /// Returns the consumer whose pending entries the operation selects.
+    pub fn holder(&self) -> Option<&Bytes> {
+        if let Action::Pending { consumer, .. } = &self.op.action { consumer.as_ref() } else { self.op.consumer() }
     }
 
     pub fn pending_path(&self, id: StreamId) -> Path {

@@ -6,6 +6,7 @@ use std::mem::take;
 use bytes::Bytes;
 
 use super::rows::{Decided, Page};
+use super::survey::Surveyed;
 use super::task::{LAST_ENTRY, Next, Task, Wanted};
 use crate::data::collect::CollectTree;
 use crate::data::list::End;
@@ -22,32 +23,50 @@ use crate::node::types::list::walk::LISTED_MAX;
 use crate::node::types::stream::walk::Listed;
 use crate::node::types::walk::{Narrowed, OwnerReply, Progress, WalkLimits};
 use crate::wire::carriers::group::{Lookup, Report};
+use crate::wire::carriers::holdings::{Holdings, Survey};
 use crate::wire::carriers::reply::stream_reply;
 use crate::wire::carriers::stretch::{Part, Stretch};
 use crate::wire::message::Scope;
+
+/// A scan for one consumer's entries lists at least this many of the group at a time.
+const SCANNED_MIN: u64 = 256;
+/// An owner that has not indexed a group after this many surveys keeps losing its index.
+const UNFINISHED_MAX: u16 = 1_024;
 
 #[derive(Debug)]
 enum Phase {
     Stretch(Stretch),
     Lookup(Lookup),
+    Survey(Survey),
+    /// Reads the pending entries that a survey has named, as further fields of a stretch.
+    Named(Stretch, Listed),
 }
 
 impl Phase {
-    fn new(Task { op, ids, .. }: &Task, wanted: Wanted, expired: &[Generation]) -> Self {
+    fn new(task @ Task { op, ids, .. }: &Task, wanted: Wanted, expired: &[Generation]) -> Self {
         let (group, consumer) = (op.group.clone(), op.consumer().cloned());
         let (ids, limit, cursor) = match wanted {
             Wanted::Ids => (ids.iter().copied().take(LISTED_MAX as usize).collect(), 0, None),
             Wanted::New(cursor, limit) => (Vec::new(), limit.clamp(1, DELIVERED_MAX), cursor),
             Wanted::Rows { section, from, after, limit } => {
-                // The names must be sorted.
-                let mut names = Vec::from_iter(consumer.map(|name| Section::consumers(&group).field(&name)));
-                names.extend([Section::GROUPS.field(&group), Section::HEAD.field(&[])]);
-                let (limit, expired) = (limit.clamp(1, LISTED_MAX) as u32, expired.to_vec());
-                let part = Part { section, until: None, names };
-                return Self::Stretch(Stretch { from, after, limit, counts_only: false, expired, since: None, part });
+                let limit = limit.clamp(1, LISTED_MAX) as u32;
+                return Self::Stretch(Stretch { from, after, limit, ..Self::stretch(op, section, expired) });
+            }
+            Wanted::Held { after, limit } => {
+                let (consumer, after) = (task.holder().cloned(), after.as_deref().and_then(StreamId::from_bytes));
+                return Self::Survey(Survey { group, consumer, after, limit });
             }
         };
         Self::Lookup(Lookup { group, consumer, ids, limit, cursor })
+    }
+
+    /// Returns the read of the first row of `section`, with the rows of the group and its consumer.
+    fn stretch(op: &GroupOp, section: Section, expired: &[Generation]) -> Stretch {
+        // The names must be sorted.
+        let mut names = Vec::from_iter(op.consumer().map(|name| Section::consumers(&op.group).field(name)));
+        names.extend([Section::GROUPS.field(&op.group), Section::HEAD.field(&[])]);
+        let (part, expired) = (Part { section, until: None, names }, expired.to_vec());
+        Stretch { from: End::Left, after: None, limit: 1, counts_only: false, expired, since: None, part }
     }
 }
 
@@ -58,6 +77,11 @@ pub(crate) struct GroupWalk {
     phase: Phase,
     aligner: Aligner,
     report: Option<Report>,
+    surveyed: Option<Surveyed>,
+    /// The number of surveys that have found an owner still indexing the group.
+    unfinished: u16,
+    /// True once a later phase relies on a survey.
+    has_surveyed: bool,
     expired: Vec<Generation>,
     /// The placement and start ID of the group in the previous phase, if there was one. Both are zero without a group.
     placement: Option<(u64, StreamId)>,
@@ -67,12 +91,14 @@ impl GroupWalk {
     pub(super) fn new(op: &GroupOp, limits: WalkLimits) -> Self {
         let task = Task::new(op.clone(), limits);
         let phase = Phase::new(&task, task.first_read(), &[]);
-        Self { task, phase, aligner: Aligner::default(), report: None, expired: Vec::new(), placement: None }
+        let (aligner, report, surveyed, expired) = Default::default();
+        Self { task, phase, aligner, report, surveyed, unfinished: 0, has_surveyed: false, expired, placement: None }
     }
 
     pub fn scope(&self) -> Scope {
         match &self.phase {
-            Phase::Stretch(stretch) => stretch.scope(),
+            Phase::Stretch(stretch) | Phase::Named(stretch, _) => stretch.scope(),
+            Phase::Survey(survey) => survey.scope(),
             Phase::Lookup(lookup) => lookup.scope(),
         }
     }
@@ -82,13 +108,14 @@ impl GroupWalk {
     }
 
     pub fn has_progress(&self) -> bool {
-        self.placement.is_some()
+        self.placement.is_some() || self.has_surveyed
     }
 
     /// Drops every value that some owner may have left out, because the merge would take it for removed.
     pub fn align(&mut self, replies: Vec<OwnerReply>, hinted: &[Delta]) {
         let lookup = match &self.phase {
-            Phase::Stretch(stretch) => return self.aligner.align(stretch, replies, hinted),
+            Phase::Stretch(stretch) | Phase::Named(stretch, _) => return self.aligner.align(stretch, replies, hinted),
+            Phase::Survey(_) => return self.surveyed = Surveyed::among(replies, hinted),
             Phase::Lookup(lookup) => lookup,
         };
         let reports: Option<Vec<Report>> = replies.iter().map(|(rows, _)| Report::of(rows)).collect();
@@ -114,7 +141,12 @@ impl GroupWalk {
 
     /// Advances the walk with the merged `rows` of a read phase. `evaluated` has their expiries as they apply.
     pub fn absorb(&mut self, rows: &Object, evaluated: &Object, wall_ms: u64) -> Result<Progress, RequestError> {
-        let next = self.advance(rows, &Page { object: evaluated, wall_ms })?;
+        let page = Page { object: evaluated, wall_ms };
+        if let Phase::Survey(survey) = &self.phase {
+            self.phase = self.after_survey(survey.clone(), &page)?;
+            return Ok(Progress::Continues);
+        }
+        let next = self.advance(rows, &page)?;
         let Task { op, read, changes, group, delivery, .. } = &mut self.task;
         read.rows.extend(rows.of(Component::Deadline).map(|(path, row)| (path.clone(), row.clone())));
         match next {
@@ -135,6 +167,31 @@ impl GroupWalk {
         }
     }
 
+    /// Returns the phase that uses the answer to a survey, or that scans the group if no answer holds.
+    fn after_survey(&mut self, survey: Survey, page: &Page) -> Result<Phase, RequestError> {
+        let (section, surveyed) =
+            (Section::pending(&survey.group), Surveyed::agreed(page.object).or(self.surveyed.take()));
+        let wanted = match surveyed.filter(|it| it.is_live(page.object, page.wall_ms)).map(|it| it.holdings) {
+            Some(Holdings { is_unfinished: true, .. }) if self.unfinished < UNFINISHED_MAX => {
+                self.unfinished += 1;
+                return Ok(Phase::Survey(survey));
+            }
+            None | Some(Holdings { is_unfinished: true, .. }) => {
+                let (after, limit) = (survey.after.map(StreamId::to_bytes), survey.limit.max(SCANNED_MIN));
+                Wanted::Rows { section, from: End::Left, after, limit }
+            }
+            Some(counts) if survey.consumer.is_none() => self.task.take_counts(counts)?,
+            Some(Holdings { ids, has_more, .. }) => {
+                self.has_surveyed = true;
+                let names = Vec::from_iter(ids.into_iter().map(StreamId::to_bytes));
+                let mut stretch = Phase::stretch(&self.task.op, Section::HEAD, &self.expired);
+                stretch.part.names.extend(names.iter().map(|name| section.field(name)));
+                return Ok(Phase::Named(stretch, Listed { names, has_more, ..Listed::default() }));
+            }
+        };
+        Ok(Phase::new(&self.task, wanted, &self.expired))
+    }
+
     fn advance(&mut self, rows: &Object, page: &Page) -> Result<Next, RequestError> {
         let group = page.group(&self.task.op.group);
         let placement = group.as_ref().map(|group| (group.placed, group.cursor.start)).unwrap_or_default();
@@ -149,6 +206,12 @@ impl GroupWalk {
         }
         let stretch = match &self.phase {
             Phase::Stretch(stretch) => stretch,
+            Phase::Survey(_) => unreachable!("a survey has no rows of the group"),
+            Phase::Named(_, listed) => {
+                let (after, limit) = (listed.names.last().cloned(), 4 * listed.names.len() as u64);
+                let rest = listed.has_more.then_some(Wanted::Held { after, limit });
+                return self.task.take_rows(page, &Section::pending(&self.task.op.group), listed, rest);
+            }
             Phase::Lookup(lookup) => {
                 let Some(report) = Report::of(&rows.rows).or(self.report.take()) else {
                     return Err(RequestError::Protocol("an owner answered a read of a group without a report".into()));

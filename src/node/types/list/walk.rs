@@ -13,12 +13,12 @@ use crate::data::path::{Component, Path};
 use crate::data::row::{Generation, Row};
 use crate::node::types::walk::{Narrowed, OwnerReply, Progress, WalkLimits};
 use crate::wire::carriers::stretch::{Part, Stretch};
-use crate::wire::message::Scope;
+use crate::wire::message::{STEP_ROWS, Scope};
 
 /// The maximum number of elements that one request returns or removes.
 pub(crate) const ELEMENTS_MAX: usize = 100_000;
 /// The most elements that one read lists with their rows, and the most that it only counts.
-pub(crate) const LISTED_MAX: u64 = 2_048;
+pub(crate) const LISTED_MAX: u64 = STEP_ROWS as u64;
 const COUNTED_MAX: u64 = 16_384;
 /// Listing this many more elements is cheaper than another read phase.
 const SPARE: u32 = 16;
@@ -85,6 +85,10 @@ impl ListWalk {
 
     pub fn unlisted(&self) -> u64 {
         self.aligner.aligned.as_ref().map_or(0, |aligned| aligned.unlisted)
+    }
+
+    pub fn selected(&self) -> usize {
+        self.selection.picked.len()
     }
 
     pub fn may_pause(&self) -> bool {

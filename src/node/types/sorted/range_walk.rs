@@ -30,7 +30,7 @@ use crate::data::types::Type;
 use crate::node::types::walk::{Narrowed, Progress};
 use crate::wire::carriers;
 use crate::wire::carriers::scope::{Summary, Window};
-use crate::wire::message::{Collection, PAGE_PLACES, Scope};
+use crate::wire::message::{Collection, PAGE_PLACES, STEP_ROWS, Scope};
 
 /// The maximum number of members that one request returns or removes.
 const MEMBERS_MAX: u64 = 100_000;
@@ -38,7 +38,7 @@ const MEMBERS_MAX: u64 = 100_000;
 const BYTES_MAX: usize = 16 << 20;
 
 /// The maximum number of members that one read lists with their rows.
-const LISTED_MAX: u64 = 2_048;
+const LISTED_MAX: u64 = STEP_ROWS as u64;
 /// The bounds on how many members one read skips by counting them, without fetching their rows. The number shrinks
 /// while the owners disagree, until the stretch in which they differ is short enough to fetch with its rows.
 const STRIDE_MAX: u64 = 32_768;
@@ -220,6 +220,10 @@ impl RangeWalk {
     /// Returns true if the next read only counts members, so the walk has not selected any yet.
     pub fn is_counting(&self) -> bool {
         self.step == WalkStage::Count
+    }
+
+    pub fn selected(&self) -> usize {
+        self.kept.len()
     }
 
     pub fn expired(&self) -> &[Generation] {

@@ -161,6 +161,10 @@ impl StreamWalk {
         &self.cursor.stretch.expired
     }
 
+    pub fn selected(&self) -> usize {
+        self.read.rows.rows.len()
+    }
+
     /// Returns true if the walk has passed rows that its next phase does not read again.
     pub fn has_progress(&self) -> bool {
         self.cursor.listed.is_some() || !self.read.lists.is_empty()

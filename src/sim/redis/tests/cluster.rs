@@ -12,8 +12,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 use crate::data::clock::Now;
 use crate::data::id::{Incarnation, NodeId};
+use crate::data::path::key_hash;
 use crate::host::reply::Reply;
 use crate::host::runtime::allocations::AllocationCounter;
+use crate::host::wakeups::may_wake;
 use crate::node::effects::{ClientReply, Effects, Outgoing};
 use crate::node::event::{ClientRequest, Event, Received, ticket_in_call};
 use crate::node::injected_bugs::InjectedBug;
@@ -58,6 +60,10 @@ pub(super) struct Counts {
     pub reads: usize,
     pub records: usize,
     pub allocations: usize,
+    /// The bytes of all messages, the entries that all reads have returned, and the most records of one batch.
+    pub bytes: usize,
+    pub entries: usize,
+    pub batch_records: usize,
 }
 
 /// A store that counts its lookups and scans.
@@ -65,22 +71,31 @@ pub(super) struct Counts {
 struct CountingStore {
     store: MemoryStore,
     reads: Cell<usize>,
+    entries: Cell<usize>,
+}
+
+impl CountingStore {
+    fn count_entry(&self) -> bool {
+        self.entries.set(self.entries.get() + 1);
+        true
+    }
 }
 
 impl Storage for CountingStore {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.reads.set(self.reads.get() + 1);
+        self.count_entry();
         self.store.get(space, key)
     }
 
     fn scan(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
         self.reads.set(self.reads.get() + 1);
-        self.store.scan(space, from, to, visit)
+        self.store.scan(space, from, to, &mut |key, value| self.count_entry() && visit(key, value))
     }
 
     fn scan_back(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
         self.reads.set(self.reads.get() + 1);
-        self.store.scan_back(space, from, to, visit)
+        self.store.scan_back(space, from, to, &mut |key, value| self.count_entry() && visit(key, value))
     }
 
     fn commit(&self, batch: &Batch, sync: bool) -> Result<(), StoreError> {
@@ -161,11 +176,14 @@ pub(super) struct Cluster {
     nodes: Vec<Node>,
     now: Now,
     tickets: u64,
-    unanswered: BTreeMap<u64, Reply>,
+    /// Each request's reply, and the hash of its key if it may wake blocked clients.
+    unanswered: BTreeMap<u64, (Reply, Option<u64>)>,
     allocations: AllocationCounter,
     counts: Counts,
     /// The delay of a message, by its sender and its receiver. Further nodes have none.
     pub delays_us: [[u64; 3]; 3],
+    /// Without wake-ups, a blocked client finds a write only by polling.
+    pub wakes_clients: bool,
     /// The delayed messages, each with its receiver.
     delayed: Vec<(usize, Received)>,
 }
@@ -184,8 +202,9 @@ impl Cluster {
         let view = Arc::new(View::of_record(&Record { version: LATEST_VERSION, epoch: 1, ..first }).all_up());
         let now = Now { mono_us: 0, wall_ms: WALL_START_MS };
         let nodes = (0..view.layout.members.len()).map(|at| Node::start(at, &view, now)).collect();
-        let (unanswered, allocations, counts, delays_us, delayed) = Default::default();
-        let mut cluster = Self { view, nodes, now, tickets: 0, unanswered, allocations, counts, delays_us, delayed };
+        let (unanswered, allocations, counts, delays_us, wakes_clients, delayed) = Default::default();
+        let mut cluster =
+            Self { view, nodes, now, tickets: 0, unanswered, allocations, counts, delays_us, wakes_clients, delayed };
         cluster.rest(START_US);
         cluster
     }
@@ -276,7 +295,8 @@ impl Cluster {
 
     pub fn take_counts(&mut self) -> Counts {
         let reads = self.nodes.iter().map(|node| node.store.reads.take()).sum();
-        Counts { reads, allocations: self.allocations.take(), ..std::mem::take(&mut self.counts) }
+        let entries = self.nodes.iter().map(|node| node.store.entries.take()).sum();
+        Counts { reads, entries, allocations: self.allocations.take(), ..std::mem::take(&mut self.counts) }
     }
 
     fn is_busy(&self) -> bool {
@@ -320,7 +340,7 @@ impl Cluster {
         {
             self.tickets += 1;
             let ticket = ticket_in_call(self.tickets, place, &request);
-            self.unanswered.insert(ticket, reply);
+            self.unanswered.insert(ticket, (reply, may_wake(&request.op).then(|| key_hash(&request.key))));
             node.inbox.push(Event::Request(ClientRequest { ticket, request, terms, sole }));
         }
     }
@@ -362,10 +382,17 @@ impl Cluster {
         let is_log_record =
             |op: &&storage::Op| matches!(op, storage::Op::Put { space: Space::Log, key, .. } if key[0] == 0xff);
         self.counts.records += batch.len() - batch.ops().filter(is_log_record).count();
+        self.counts.batch_records = self.counts.batch_records.max(batch.len());
+        let mut written = Vec::new();
         for ClientReply { ticket, response, proof } in out.replies.drain(..) {
-            let mut reply = self.unanswered.remove(&ticket).expect("a request gets one reply");
+            let (mut reply, hash) = self.unanswered.remove(&ticket).expect("a request gets one reply");
+            written.extend(hash.filter(|_| self.wakes_clients));
             proof.into_iter().for_each(|proof| reply.record_proof(*proof));
             self.allocations.count(|| reply.answer(response));
+            node.has_input = true;
+        }
+        for node in self.nodes.iter_mut().filter(|_| !written.is_empty()) {
+            node.frontend.wake(&written);
             node.has_input = true;
         }
         self.send(at, &mut out.sends);
@@ -400,6 +427,7 @@ impl Cluster {
                 self.counts.messages +=
                     if let PeerFrame::Joined { messages, .. } = &frame { messages.len() } else { count };
                 let bytes = self.nodes[at].lane.encode(&frame);
+                self.counts.bytes += bytes.len();
                 PeerFrame::decode_shared(&bytes, MESSAGE_BYTES_MAX).unwrap().into_batch()
             });
             let to = self.nodes.iter().position(|node| node.id == to).unwrap();

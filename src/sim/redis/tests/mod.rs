@@ -3,6 +3,7 @@
 
 mod cluster;
 mod exact;
+mod neighbours;
 mod one_step;
 mod pipelines;
 mod pops;
@@ -159,6 +160,7 @@ fn measure(cluster: &mut Cluster, name: &str, clients: usize, rank: usize) -> Co
         reads: median(|counts| counts.reads),
         records: median(|counts| counts.records),
         allocations: median(|counts| counts.allocations),
+        ..Counts::default()
     }
 }
 

@@ -131,7 +131,7 @@ fn a_prefetch_fills_the_cache_and_a_single_pass_does_not() {
             assert!(store.is_cached(extent), "{bytes} bytes, {extent:?}");
         }
         assert!(!store.is_cached(&Extent::row(key(99))));
-        let last = extents[1].clone().reversed();
+        let last = Extent { reverse: true, ..extents[1].clone() };
         assert!(!store.is_cached(&last), "{bytes} bytes");
         store.prefetch(&last);
         assert!(store.is_cached(&last), "{bytes} bytes");

@@ -1,0 +1,145 @@
+//! Runs the reads of an input ahead of it, so that the host learns which rows it must load (`Overlay::rehearse`).
+//!
+//! A rehearsal uses the replica's own reads, and ends at the first one that the store's cache cannot answer. It changes only
+//! caches, so the input still gets the same result, and waits for any row that was left out.
+
+use super::cache::object_cache::Held;
+use super::garbage::{Abridgement, Omit};
+use super::{Overlay, Replica};
+use crate::data::clock::Now;
+use crate::data::id::OpId;
+use crate::data::object::Object;
+use crate::data::op::Key;
+use crate::data::operation::Operation;
+use crate::data::path::{Component, KeyPrefix, Path, key_prefix, lookup_key, row_key};
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::types::facts::Reach;
+use crate::node::types::needs::Handling;
+use crate::node::types::walk::{Progress, Walk, WalkLimits};
+use crate::storage::{Extent, StoreError};
+use crate::wire::message::{PAGE_BYTES, STEP_ROWS, Scope};
+
+/// The rehearsal of a walk ends after this many phases, or once they have read the rows of a step.
+const PHASES_MAX: usize = 8;
+
+impl Replica {
+    /// Returns the key's row-key prefix, unless the key is invalid or its partition is not in use here.
+    fn prefix_to_rehearse(&self, key: &Key) -> Option<KeyPrefix> {
+        let partition = self.partition_of(key);
+        let is_storable = u16::try_from(key.bytes.len()).is_ok();
+        (is_storable && self.loaded(partition).is_some()).then(|| key_prefix(partition, key))
+    }
+
+    fn is_held_whole(&self, prefix: &[u8]) -> bool {
+        self.objects.get(prefix).is_some_and(|known| matches!(known.held, Held::All(_)))
+    }
+
+    /// Calls `rehearse` without counting its lookups in the statistics of the cache.
+    pub(crate) fn uncounted<T>(&mut self, rehearse: impl FnOnce(&mut Self) -> T) -> T {
+        let counts = (self.objects.hits, self.objects.misses);
+        let result = rehearse(self);
+        (self.objects.hits, self.objects.misses) = counts;
+        result
+    }
+
+    /// Reads what the coordinator of a valid operation reads from its own replica.
+    pub(crate) fn rehearse_operation(
+        &mut self,
+        overlay: &Overlay,
+        now: Now,
+        (key, operation): (&Key, Operation),
+        limits: WalkLimits,
+    ) -> Result<(), StoreError> {
+        let Some(prefix) = self.prefix_to_rehearse(key) else { return Ok(()) };
+        let (needs, walk) = (operation.needs(), operation.walk(limits));
+        if needs.handling == Handling::Counts && self.count_cache.has(&prefix)
+            || walk.is_some() && self.planted == InjectedBug::WalksUnrehearsed
+        {
+            return Ok(());
+        }
+        let as_of = self.as_of(overlay, now, self.partition_of(key))?;
+        match walk {
+            Some(_) if needs.is_read() && self.answer_directly(overlay, key, operation, as_of)?.is_some() => {}
+            Some(walk) => self.rehearse_walk(overlay, key, walk, now.wall_ms)?,
+            None if self.is_held_whole(&prefix) && !self.is_cluttered(key) => {}
+            None if needs.replaces() && !needs.has_pre_read() && self.is_plain_text(overlay, key)? => return Ok(()),
+            // A larger key is refused, or deleted in pages.
+            None if needs.handling == Handling::DeletesAll
+                && self.has_more_entries(overlay, key, STEP_ROWS, PAGE_BYTES)? => {}
+            None => {
+                drop(self.read_live(overlay, key, &operation.scope(Reach::default()), (Omit::Removed, now.wall_ms))?)
+            }
+        }
+        if !needs.is_read() && needs.rows.are_scored() {
+            self.has_sorted_member(overlay, key)?;
+        }
+
+        if needs.is_read() { Ok(()) } else { self.rehearse_type(overlay, key, &prefix) }
+    }
+
+    fn rehearse_walk(&mut self, overlay: &Overlay, key: &Key, mut walk: Walk, wall_ms: u64) -> Result<(), StoreError> {
+        walk.start(|rows| self.has_more_entries(overlay, key, rows, PAGE_BYTES))?;
+        let mut count = 0;
+        for _ in 0..PHASES_MAX {
+            let scope = walk.scope();
+            let mut rows = Object::new(self.read_live(overlay, key, &scope, (Omit::Removed, wall_ms))?);
+            count += rows.rows.len();
+            if walk.reads_window() {
+                let Some(agreed) = walk.compare(vec![rows], &[]) else { continue };
+                rows = agreed;
+            }
+            let next = scope.end(rows.rows.iter());
+            if count >= STEP_ROWS || !matches!(walk.absorb(&rows, &rows, next, wall_ms), Ok(Progress::Continues)) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the rows of `scope` and those of an earlier attempt, as an owner does for a coordinator.
+    pub(crate) fn rehearse_read(
+        &mut self,
+        overlay: &Overlay,
+        (key, scope): (&Key, &Scope),
+        how: Option<Abridgement>,
+        op_id: Option<OpId>,
+    ) -> Result<(), StoreError> {
+        if self.prefix_to_rehearse(key).is_none() {
+            return Ok(());
+        } else if let Some(op_id) = op_id {
+            self.earlier_attempt(overlay, self.partition_of(key), op_id, true)?;
+        }
+        match how {
+            Some(how) => self.read_abridged(overlay, key, scope, how).map(drop),
+            None if self.held_digest(overlay, key, scope).is_some() => Ok(()),
+            None => self.read(overlay, key, scope).map(drop),
+        }
+    }
+
+    /// Reads what any write to a key needs: its row kinds and its rules.
+    fn rehearse_type(&mut self, overlay: &Overlay, key: &Key, prefix: &[u8]) -> Result<(), StoreError> {
+        self.mask(overlay, key)?;
+        self.rules(overlay, prefix).map(drop)
+    }
+
+    /// Reads the rows at `paths` and their index entries, which another node's write is about to change.
+    pub(crate) fn rehearse_changes<'a>(
+        &mut self,
+        overlay: &Overlay,
+        key: &Key,
+        paths: impl Iterator<Item = &'a Path> + Clone,
+    ) -> Result<(), StoreError> {
+        let Some(prefix) = self.prefix_to_rehearse(key) else { return Ok(()) };
+        // A string is normally overwritten without a read.
+        let paths = paths.filter(|path| path.component != Component::Register);
+        if paths.clone().next().is_none() && self.is_plain_text(overlay, key)? {
+            return Ok(());
+        }
+        self.rehearse_type(overlay, key, &prefix)?;
+        self.rehearse_index_changes(overlay, &prefix, paths.clone())?;
+        if paths.clone().nth(1).is_some() && !self.is_held_whole(&prefix) {
+            return overlay.expect(paths.map(|path| Extent::row(row_key(&prefix, path))));
+        }
+        paths.take(1).try_for_each(|path| self.fetch_row(overlay, &lookup_key(&prefix, path)).map(drop))
+    }
+}

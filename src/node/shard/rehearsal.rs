@@ -1,0 +1,140 @@
+//! Finds the reads that an input needs, and passes them to `replica::rehearsal`.
+//!
+//! An input with several keys rehearses each of them, so that one round finds the missing rows of all.
+
+use super::Shard;
+use super::dispatch::requested_abridgement;
+use crate::data::clock::Now;
+use crate::data::id::Partition;
+use crate::data::mutation::Delta;
+use crate::data::op::{Key, Op, Request};
+use crate::node::event::Event;
+use crate::node::repair::pulls::row_page_bytes;
+use crate::node::replica::sync::digest::piece_extent;
+use crate::node::replica::sync::row_digests::compared_extent;
+use crate::node::replica::{Overlay, Replica};
+use crate::node::types::walk::WalkLimits;
+use crate::storage::StoreError;
+use crate::wire::carriers::op::Decoded;
+use crate::wire::control::HandoverBody;
+use crate::wire::message::Body;
+use crate::wire::serial::{SerialBody, Task};
+use crate::wire::shard_message::Message;
+use crate::wire::unit::Action;
+
+impl Shard {
+    pub(crate) fn rehearse_event(&mut self, now: Now, event: &Event, overlay: &Overlay) -> Result<(), StoreError> {
+        match event {
+            Event::Request(call) => self.rehearse_request(now, &call.request, overlay),
+            Event::Peer(received) => self.rehearse_message(now, &received.message, overlay),
+            Event::Scan { scan, .. } => self.rehearse_scan(now, scan, overlay),
+            Event::OwnPage(page) => self.rehearse_scan(now, &page.scan, overlay),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn rehearse_request(
+        &mut self,
+        now: Now,
+        request: &Request,
+        overlay: &Overlay,
+    ) -> Result<(), StoreError> {
+        let Ok((decoded, action)) = Decoded::open(&request.op) else { return Ok(()) };
+        let Some(Action::Bundle(bundle)) = action.as_deref() else {
+            return self.rehearse_op(now, &request.key, (&request.op, &decoded), overlay);
+        };
+        // A script's commands are unknown, so only the strings and the first rows of its keys are read.
+        let get = Op::Get;
+        let ops = bundle.work.commands().iter().map(|command| &command.op).chain(std::iter::repeat(&get));
+        all(bundle.work.keys().zip(ops).map(|(key, op)| self.rehearse_op(now, key, (op, &Decoded::new(op)), overlay)))
+    }
+
+    fn rehearse_op(
+        &mut self,
+        now: Now,
+        key: &Key,
+        (op, decoded): (&Op, &Decoded),
+        overlay: &Overlay,
+    ) -> Result<(), StoreError> {
+        let (operation, limits) = (decoded.operation(op), WalkLimits::of(&self.options));
+        if decoded.check(op, self.view.version()).is_err() || operation.check(&self.options).is_err() {
+            return Ok(());
+        }
+        self.replica.uncounted(|replica| replica.rehearse_operation(overlay, now, (key, operation), limits))
+    }
+
+    pub(crate) fn rehearse_message(
+        &mut self,
+        now: Now,
+        message: &Message,
+        overlay: &Overlay,
+    ) -> Result<(), StoreError> {
+        if let Some(request) = Self::request_in(message) {
+            return self.rehearse_request(now, request, overlay);
+        }
+        if let Message::Handover(handover) = message {
+            let after = match &handover.body {
+                HandoverBody::CompareRows(digests) => Some(&digests.after),
+                HandoverBody::DifferingRows(page) => page.after.as_ref(),
+                _ => return Ok(()),
+            };
+            return overlay.expect([compared_extent(handover.partition, after, row_page_bytes(&self.options))]);
+        }
+        let singles = message.singles();
+
+        let bodies = singles.iter().map(|single| (single.partition, &single.body));
+        let own = message.data_bodies().iter().filter(|_| singles.is_empty()).map(|body| (message.partition(), body));
+        all(bodies.chain(own).map(|(partition, body)| self.rehearse_body(now, partition, body, overlay)))
+    }
+
+    /// Returns the request that a message forwards. The step of a serial unit must not wait, because the unit blocks its partition.
+    pub(crate) fn request_in(message: &Message) -> Option<&Request> {
+        match message.serial().and_then(SerialBody::forwarded).map(|command| &command.task) {
+            Some(Task::Single(call)) => Some(&call.request),
+            Some(_) => None,
+            None => message.forwarded(),
+        }
+    }
+
+    pub(crate) fn rehearse_body(
+        &mut self,
+        now: Now,
+        partition: Partition,
+        body: &Body,
+        overlay: &Overlay,
+    ) -> Result<(), StoreError> {
+        if partition.0 >= self.view.layout.partitions {
+            return Ok(());
+        } else if let Body::Scan { scan, .. } = body {
+            return self.rehearse_scan(now, scan, overlay);
+        }
+        let (page_bytes, message_bytes_max) = (self.options.page_bytes, self.options.message_bytes_max);
+        let sync_bytes = row_page_bytes(&self.options);
+        self.replica.uncounted(|replica| match body {
+            Body::Compare { from, .. } => overlay.expect([piece_extent(partition, from)]),
+            Body::SyncPull { after } => overlay.expect([Replica::page_extent(partition, after.as_ref(), sync_bytes)]),
+            Body::SyncPage { after, .. } => overlay.expect([compared_extent(partition, after.as_ref(), sync_bytes)]),
+
+            Body::Read { key, scope, digest, op_id, .. } => {
+                replica.rehearse_read(overlay, (key, scope), requested_abridgement(*digest), *op_id)
+            }
+            Body::Replicate { delta, .. } => {
+                let Delta { key, mutations, .. } = &**delta;
+                replica.rehearse_changes(overlay, key, mutations.iter().flat_map(|one| &one.effects).map(|it| &it.path))
+            }
+            Body::Repair { key, rows, .. } => replica.rehearse_changes(overlay, key, rows.iter().map(|row| &row.path)),
+            Body::Pull { have } if replica.loaded(partition).is_some() => {
+                replica.log_page(overlay, partition, have, page_bytes, message_bytes_max).map(drop)
+            }
+            Body::PullReply { entries, .. } => all(entries
+                .rows()
+                .map(|(key, rows)| replica.rehearse_changes(overlay, key, rows.iter().map(|it| &it.0)))),
+            _ => Ok(()),
+        })
+    }
+}
+
+/// Runs every rehearsal, even after one has missed a row.
+fn all(rehearsals: impl Iterator<Item = Result<(), StoreError>>) -> Result<(), StoreError> {
+    rehearsals.reduce(Result::and).unwrap_or(Ok(()))
+}

@@ -1,0 +1,71 @@
+//! Asks which consumers hold a group's pending entries. The read is carried like that of a list (`stretch`).
+//!
+//! The reply has the key's expiry rows, and no row of the group. An owner that cannot answer, or that predates this read, leaves out
+//! the [`Holdings`], and the coordinator then scans the group.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::indexed_read;
+use crate::data::path::{Component, Path};
+use crate::data::row::{Generation, Row};
+use crate::data::stream::StreamId;
+use crate::data::types::RESERVED;
+use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
+use crate::wire::message::Scope;
+
+/// The byte after [`RESERVED`] in the name that carries a survey, and in the name of its reply's row.
+const SURVEY: &[u8] = b"q";
+
+/// Asks for the first `limit` pending IDs of one consumer beyond `after`, or else for the count of every consumer.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Survey {
+    pub group: Bytes,
+    pub consumer: Option<Bytes>,
+    pub after: Option<StreamId>,
+    pub limit: u64,
+}
+
+impl Survey {
+    pub fn of(scope: &Scope) -> Option<Self> {
+        codec::decode_v7(indexed_read::from_scope(SURVEY, scope)?, MESSAGE_BYTES_MAX).ok()
+    }
+
+    pub fn scope(&self) -> Scope {
+        indexed_read::to_scope(SURVEY, &codec::encode_v7(self))
+    }
+}
+
+/// A replica's answer to a [`Survey`].
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Holdings {
+    /// True if the replica is still indexing the group, and gets further with each survey. The other fields are then empty.
+    pub is_unfinished: bool,
+    /// A hash of the dots of all pending entries.
+    pub digest: u64,
+    /// The TTL generations of those entries. The answer holds only while none has expired.
+    pub generations: Vec<Generation>,
+    pub counts: Vec<(Bytes, u64)>,
+    /// The lowest and the highest pending ID of the group.
+    pub ends: Option<(StreamId, StreamId)>,
+    pub ids: Vec<StreamId>,
+    /// True if the consumer has entries beyond `ids`.
+    pub has_more: bool,
+}
+
+impl Holdings {
+    fn path() -> Path {
+        Path::new(Component::Sibling, [RESERVED, SURVEY].concat())
+    }
+
+    /// Returns the row that carries this answer in a reply, and is never stored.
+    pub fn row(&self) -> (Path, Row) {
+        (Self::path(), indexed_read::to_row(codec::encode_v7(self)))
+    }
+
+    pub fn of(rows: &BTreeMap<Path, Row>) -> Option<Self> {
+        codec::decode_v7(indexed_read::from_row(rows.get(&Self::path())?)?, MESSAGE_BYTES_MAX).ok()
+    }
+}
