@@ -44,6 +44,11 @@ pub(crate) const PACKET_LOSS: Labelled = Labelled {
     label: "peer",
     meaning: "lost share of the latest packets to the peer, in thousandths; absent if hardly any were lost",
 };
+pub(crate) const UNRESPONSIVE_MS: Labelled = Labelled {
+    name: "peer_unresponsive_milliseconds",
+    label: "peer",
+    meaning: "time for which the peer has been unresponsive; absent while it answers",
+};
 pub(crate) const UNSUPPORTED_COMMANDS: Labelled = Labelled {
     name: "unsupported_commands_total",
     label: "command",
@@ -69,8 +74,15 @@ pub(crate) const SETTING_HASH: Labelled = Labelled {
     label: "setting",
     meaning: "hash of the value of a setting that must be equal on all nodes",
 };
-pub(crate) const LABELLED: [Labelled; 6] =
-    [SETTING_HASH, DUPLICATE_NODE, DATA_ENCRYPTION, PACKET_LOSS, UNSUPPORTED_COMMANDS, REQUESTS_BY_LEVEL];
+pub(crate) const LABELLED: [Labelled; 7] = [
+    SETTING_HASH,
+    DUPLICATE_NODE,
+    DATA_ENCRYPTION,
+    PACKET_LOSS,
+    UNRESPONSIVE_MS,
+    UNSUPPORTED_COMMANDS,
+    REQUESTS_BY_LEVEL,
+];
 
 /// The label in [`UNSUPPORTED_COMMANDS`] for all names that the program does not know. Such a name may be a password.
 pub(crate) const UNKNOWN_COMMAND: &str = "unknown";

@@ -20,8 +20,8 @@ TARGETS = {
     "quic": ["--target", "quic://n1.example.net:9001"],
     "rediss": ["--target", "rediss://n1.example.net:7001,n2.example.net:7001", "--quic", "n1.example.net:9001"],
 }
-# Seconds of load before, during and after a cut. A node needs about 8 s to close a link that has gone silent.
-BEFORE_S, CUT_S, AFTER_S = 3, 18, 12
+# Seconds of load before, during and after a cut.
+BEFORE_S, CUT_S, AFTER_S = 3, 10, 12
 
 
 @dataclass
@@ -64,7 +64,8 @@ def check(case: Case, summary: str, out: Path) -> None:
     results: dict[str, Any] = json.loads((out / "results.json").read_text())
     assert [fault["text"] for fault in results["faults"]] == [case.mark()], results["faults"]
     [fault] = results["faults"]
-    assert BEFORE_S <= fault["from_s"] < BEFORE_S + CUT_S <= fault["to_s"], fault
+    # The mark must not wait until the nodes close the silent link, which takes about 8 s.
+    assert BEFORE_S <= fault["from_s"] < BEFORE_S + CUT_S / 2 and BEFORE_S + CUT_S <= fault["to_s"], fault
     for text in (summary, (out / "report.html").read_text()):
         assert case.mark() in text, text
 

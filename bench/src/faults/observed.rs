@@ -11,14 +11,19 @@ use crate::report::format;
 const FAULTS_MAX: usize = 200;
 /// The longest description of an observed fault, in characters.
 const TEXT_MAX: usize = 200;
+/// A peer that is unresponsive for a shorter time may only have stalled under the load.
+const UNRESPONSIVE_MS_MIN: u64 = 500;
 
-/// Returns each node that replied with each peer that it considers down or has no link to, or `None` if no node replied.
+/// Returns each node that replied with each peer that it considers down or cannot reach, or `None` if no node replied.
 ///
-/// The failure detector calls a peer up if any member reaches it, so only the closed link shows a cut that a relay bridges.
+/// The failure detector calls a peer up if any member reaches it, so it does not show a cut that a relay bridges.
 pub(super) fn down_links(status: &ClusterStatus) -> Option<Links> {
     let statuses = || status.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
     let links = statuses().flat_map(|node| {
-        let lost = node.peers.iter().filter(|peer| !(peer.up && peer.connected));
+        let is_silent = |peer: &str| {
+            node.counters.get(&format!("peer_unresponsive_milliseconds/{peer}")) >= Some(&UNRESPONSIVE_MS_MIN)
+        };
+        let lost = node.peers.iter().filter(move |peer| !peer.up || !peer.connected || is_silent(&peer.name));
         lost.map(move |peer| (node.name.clone(), peer.name.clone()))
     });
     statuses().next().is_some().then(|| links.collect())

@@ -19,7 +19,7 @@ use crate::node::shard::ShardStatus;
 use crate::ring::record::{LATEST_VERSION, Phase};
 use crate::wire::counters::{
     CATCHING_UP, CAUGHT_UP, COPIES_MISSING, COUNTERS, DEFAULT_USER_OPEN, DUPLICATE_NODE, FOUNDING, LOG_RETAINED,
-    PACKET_LOSS, SETTING_HASH, SUCCESSORS_WAITING, SUSPECT_SECRETS, UNSUPPORTED_COMMANDS, YIELDING,
+    PACKET_LOSS, SETTING_HASH, SUCCESSORS_WAITING, SUSPECT_SECRETS, UNRESPONSIVE_MS, UNSUPPORTED_COMMANDS, YIELDING,
 };
 use crate::wire::status::{
     AbsenceStatus, CERTIFICATE_DAYS, CIRCLES, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED,
@@ -169,6 +169,9 @@ impl Handle {
         let view = self.view();
         let me = self.inner.me;
         let name_of = |node: NodeId| view.name_of(node).to_string();
+        for (peer, since_us) in self.inner.health.unresponsive_since_us() {
+            counters.insert(UNRESPONSIVE_MS.key(&name_of(peer)), clock::mono_us().saturating_sub(since_us) / 1_000);
+        }
         // A node that is cut off from the majority never fences its peers.
         let may_fence = view.up_members().count() * 2 > view.layout.members.len();
         NodeStatus {

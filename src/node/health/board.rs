@@ -13,11 +13,16 @@ pub(crate) struct HealthBoard(Arc<Findings>);
 
 #[derive(Default)]
 struct Findings {
-    /// The number of shards that report each peer.
-    reports: Mutex<BTreeMap<NodeId, usize>>,
+    reports: Mutex<BTreeMap<NodeId, Reports>>,
     /// The number of reports ever made.
     total: AtomicU64,
     own_delay: OwnDelay,
+}
+
+/// The number of shards that report one peer, and the time from which at least one has.
+struct Reports {
+    shards: usize,
+    since_us: u64,
 }
 
 impl HealthBoard {
@@ -30,8 +35,13 @@ impl HealthBoard {
         self.reports().contains_key(&node)
     }
 
-    pub(super) fn report(&self, node: NodeId) {
-        *self.reports().entry(node).or_default() += 1;
+    /// Returns each unresponsive peer with the time at which it became so.
+    pub fn unresponsive_since_us(&self) -> Vec<(NodeId, u64)> {
+        self.reports().iter().map(|(node, reports)| (*node, reports.since_us)).collect()
+    }
+
+    pub(super) fn report(&self, node: NodeId, now_us: u64) {
+        self.reports().entry(node).or_insert(Reports { shards: 0, since_us: now_us }).shards += 1;
         self.0.total.fetch_add(1, Ordering::Release);
     }
 
@@ -43,12 +53,12 @@ impl HealthBoard {
 
     pub(super) fn withdraw(&self, node: NodeId) {
         let mut reports = self.reports();
-        if let Some(count) = reports.remove(&node).filter(|count| *count > 1) {
-            reports.insert(node, count - 1);
+        if let Some(Reports { shards, since_us }) = reports.remove(&node).filter(|reports| reports.shards > 1) {
+            reports.insert(node, Reports { shards: shards - 1, since_us });
         }
     }
 
-    fn reports(&self) -> MutexGuard<'_, BTreeMap<NodeId, usize>> {
+    fn reports(&self) -> MutexGuard<'_, BTreeMap<NodeId, Reports>> {
         self.0.reports.lock().expect("no code panics under the lock")
     }
 }

@@ -287,7 +287,7 @@ impl Health {
         if peer.answered_us <= since_us {
             let wait = peer.start_clock(since_us, self.now_us, self.farthest_us);
             if !std::mem::replace(&mut wait.is_unresponsive, true) {
-                self.board.report(node);
+                self.board.report(node, self.now_us);
             }
         }
     }
