@@ -43,12 +43,16 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("msetnx", "Only if [serial](consistency.md#serial)."),
     ("set", "Accepts `IFEQ value` if [serial](consistency.md#serial)."),
     ("rename renamenx move msetnx lmove rpoplpush setbit bitfield setrange restore", "No `TW.ID`."),
+    ("blpop brpop blmpop blmove brpoplpush bzpopmin bzpopmax bzmpop eval evalsha flushdb flushall", "No `TW.ID`."),
     ("dump", "[Own format](redis-compatibility.md#renaming-and-copying)."),
     ("restore", "Ignores the hints `IDLETIME` and `FREQ`."),
     ("lpop rpop lmpop", "Removes a [limited number](errors-and-limits.md#limits) of elements."),
     ("lrem ltrim", "[Not atomic](data-types.md#lists) under faults on a long list, unless serial."),
     ("blpop brpop blmpop blmove brpoplpush bzpopmin bzpopmax bzmpop", "See [Blocking commands](blocking-commands.md)."),
-    ("setbit bitfield setrange", "Rewrites the whole string. In a network partition, one side's changes are lost."),
+    (
+        "setbit bitfield setrange",
+        "Rewrites the whole string, which is practical up to 1 MiB. In a network partition, one side's changes are lost.",
+    ),
     (
         "zunionstore zinterstore zdiffstore zrangestore",
         "[Atomic](redis-compatibility.md#several-keys) only within a slot. No `TW.ID`.",
