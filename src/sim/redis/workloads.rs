@@ -28,8 +28,9 @@ pub(super) const COUNTER: &str = "{a}counter";
 pub(super) const QUEUE: &str = "{q}ready";
 pub(super) const MOVED: &str = "{q}moved";
 
-/// One collection in this many has more entries than two steps of a removal.
-const HUGE_EVERY: u64 = 400;
+/// One collection in this many has more entries than two steps of a removal. The first is early, because many runs are short.
+const HUGE_EVERY: u64 = 100;
+const HUGE_FIRST: u64 = 3;
 const HUGE_ENTRIES: i64 = 2_200;
 
 /// Returns true if this letter of a plan stands for Redis clients.
@@ -197,7 +198,7 @@ impl Workload {
         let key = self.key(&number.to_string());
         // A large collection has a kept count, and a long list is searched in pages. A huge one is removed in steps.
         let size = *self.client.random.pick(&[5, 5, 40]);
-        let size = if number.is_multiple_of(HUGE_EVERY) && self.mode == Mode::Plain { HUGE_ENTRIES } else { size };
+        let size = if number % HUGE_EVERY == HUGE_FIRST && self.mode == Mode::Plain { HUGE_ENTRIES } else { size };
         let ([fill, entry, remove, count], removed) = *self.client.random.pick(&[
             (["SADD KEY a@ b", " m#", "SREM KEY a b x", "SCARD KEY"], 2),
             (["HSET KEY a 1@ b 1", " m# 1", "HDEL KEY a b x", "HLEN KEY"], 2),

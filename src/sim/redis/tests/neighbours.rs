@@ -88,6 +88,8 @@ fn a_long_removal_goes_on_beside_a_dead_owner() {
         let key = cluster.key_at(1);
         fill(&mut cluster, ("RPUSH", "#"), &key, ENTRIES);
         cluster.kill(dead);
+        // No trim is repeated after an unanswered forward, so another command must find the owner dead.
+        assert_eq!(cluster.exchange_slowly(&encode(&format!("LREM {key} 0 1"))), ":1\r\n");
         let output = cluster.exchange_slowly(&encode(&format!("LTRIM {key} -2 -1\nLRANGE {key} 0 2")));
         assert_eq!(output, "+OK\r\n*2\r\n$4\r\n3170\r\n$4\r\n3171\r\n");
     }
