@@ -138,16 +138,21 @@ impl Storage for CachedOnly<'_> {
 pub(crate) struct Rounds {
     count: u8,
     first_missing: Option<Extent>,
+    /// The loads that the cache has not kept.
+    lost: u8,
 }
 
 impl Rounds {
     const MAX: u8 = 16;
 
-    /// Returns true if the `missing` entries are worth a load. They are not if the cache has failed to keep the last one.
+    /// Returns true if the `missing` entries are worth a load. They are not if the cache has failed to keep two loads. A compaction
+    /// can take one from a cache of any size. An extent without reuse is never kept, and gets one load.
     pub fn advance(&mut self, missing: &[Extent]) -> bool {
         self.count += 1;
         let last = std::mem::replace(&mut self.first_missing, missing.first().cloned());
-        self.count <= Self::MAX && self.first_missing.is_some() && self.first_missing != last
+        self.lost += u8::from(self.first_missing == last);
+        let lost_max = |first: &Extent| u8::from(first.reuse == Reuse::Likely);
+        self.count <= Self::MAX && self.first_missing.as_ref().is_some_and(|first| self.lost <= lost_max(first))
     }
 }
 

@@ -97,11 +97,20 @@ pub(super) struct Entry {
     pub value: Bytes,
 }
 
-/// The recorded entries of each stream, by counter. A clone shares each stream until that stream changes.
 #[derive(Clone, Default)]
-pub(crate) struct Index(BTreeMap<u128, Arc<VecDeque<Entry>>>);
+pub(crate) struct Index {
+    /// The recorded entries of each stream, by counter. A clone shares each stream until that stream changes.
+    streams: BTreeMap<u128, Arc<VecDeque<Entry>>>,
+    /// For each stream that this lane has recorded, a counter from which on the store has no row.
+    pub(super) rows_end: BTreeMap<u128, u64>,
+}
 
 impl Index {
+    /// Returns true if the store is known to have no row in the range.
+    pub(super) fn excludes_rows(&self, from: Position, to: Position) -> bool {
+        from.stream == to.stream && self.rows_end.get(&from.stream).is_some_and(|end| *end <= from.counter)
+    }
+
     /// Applies the record with this `number`. Calls `release` with the record number of each replaced or deleted entry.
     pub(super) fn apply(
         &mut self,
@@ -119,7 +128,7 @@ impl Index {
                 DELETE if operand > counter => (operand, None),
                 _ => return Err(malformed()),
             };
-            let entries = Arc::make_mut(self.0.entry(stream).or_default());
+            let entries = Arc::make_mut(self.streams.entry(stream).or_default());
             let places = places(entries, counter..end);
             entries.drain(places.clone()).for_each(|entry| release(entry.record));
             match value {
@@ -134,14 +143,14 @@ impl Index {
     }
 
     pub(super) fn get(&self, at: Position) -> Option<&Entry> {
-        let entries = self.0.get(&at.stream)?;
+        let entries = self.streams.get(&at.stream)?;
         Some(&entries[entries.binary_search_by_key(&at.counter, |entry| entry.counter).ok()?])
     }
 
     /// Iterates over the entries with `from <= position < to`, in order.
     pub(super) fn range(&self, from: Position, to: Position) -> impl Iterator<Item = (Position, &Bytes)> {
         let to = to.max(from);
-        self.0.range(from.stream..=to.stream).flat_map(move |(&stream, entries)| {
+        self.streams.range(from.stream..=to.stream).flat_map(move |(&stream, entries)| {
             let first = if stream == from.stream { from.counter } else { 0 };
             let end = if stream == to.stream { to.counter } else { u64::MAX };
             let within = entries.range(places(entries, first..end));

@@ -14,7 +14,7 @@ mod index;
 mod tests;
 mod view;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 
@@ -64,8 +64,6 @@ struct StoredRecord {
 #[derive(Default)]
 pub(crate) struct LogRecords {
     index: Index,
-    /// For each stream that this lane has recorded, a counter from which on the store has no row.
-    rows_end: BTreeMap<u128, u64>,
     records: VecDeque<StoredRecord>,
     /// The number of the oldest stored record.
     first: u64,
@@ -112,7 +110,7 @@ impl LogRecords {
                 if self.index.get(at).is_some_and(|entry| entry.record == number) {
                     batch.put(Space::Log, at.key().to_vec(), value.clone());
                     self.writer.delete(at);
-                    self.rows_end.entry(at.stream).and_modify(|end| *end = (*end).max(at.counter + 1));
+                    self.index.rows_end.entry(at.stream).and_modify(|end| *end = (*end).max(at.counter + 1));
                 }
             }
         }
@@ -164,7 +162,7 @@ impl LogRecords {
                     self.writer.put(at, value);
                 } else {
                     self.delete(at);
-                    self.rows_end.entry(at.stream).and_modify(|end| *end = (*end).max(at.counter + 1));
+                    self.index.rows_end.entry(at.stream).and_modify(|end| *end = (*end).max(at.counter + 1));
                 }
                 is_recorded
             }
@@ -172,7 +170,7 @@ impl LogRecords {
             Op::DeleteRange { space: Space::Log, from, to } => {
                 let (from, to) = (Position::of(from), Position::of(to));
                 self.index.range(from, to).for_each(|(at, _)| self.writer.delete(at));
-                from.stream == to.stream && self.rows_end.get(&from.stream).is_some_and(|end| *end <= from.counter)
+                self.index.excludes_rows(from, to)
             }
             _ => false,
         })
@@ -189,7 +187,7 @@ impl LogRecords {
 
     /// Returns true if the stream of `at` certainly has no row at or after it. Only a stream's first entries read the store.
     fn follows_rows(&mut self, store: &dyn Storage, at: Position) -> Result<bool, StoreError> {
-        if let Some(end) = self.rows_end.get(&at.stream) {
+        if let Some(end) = self.index.rows_end.get(&at.stream) {
             return Ok(*end <= at.counter);
         }
         let mut is_last = true;
@@ -197,7 +195,7 @@ impl LogRecords {
             is_last = false;
             false
         })?;
-        self.rows_end.extend(is_last.then_some((at.stream, at.counter)));
+        self.index.rows_end.extend(is_last.then_some((at.stream, at.counter)));
         Ok(is_last)
     }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::data::id::mix64;
-use crate::storage::MemoryStore;
+use crate::storage::{Extent, MemoryStore, Visitor};
 
 const ROOMY: Packing = Packing { lane: 3, bytes_max: 1 << 20, now_us: 0, age_max_us: 10, bug: InjectedBug::None };
 
@@ -51,6 +51,47 @@ impl Stores {
         self.packed.commit(&overlay.into_batch(), false).unwrap();
         self.records = LogRecords::default();
     }
+}
+
+/// A store that has nothing in its cache.
+struct ColdStore;
+
+impl Storage for ColdStore {
+    fn is_cached(&self, _: &Extent) -> bool {
+        false
+    }
+
+    fn get(&self, _: Space, _: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        unreachable!()
+    }
+
+    fn scan(&self, _: Space, _: &[u8], _: &[u8], _: Visitor) -> Result<(), StoreError> {
+        unreachable!()
+    }
+
+    fn commit(&self, _: &Batch, _: bool) -> Result<(), StoreError> {
+        unreachable!()
+    }
+
+    fn sync(&self) -> Result<(), StoreError> {
+        unreachable!()
+    }
+
+    fn size_bytes(&self) -> u64 {
+        0
+    }
+}
+
+#[test]
+fn only_the_first_entry_of_a_stream_needs_the_end_of_its_log_from_the_disk() {
+    let mut stores = Stores::default();
+    stores.commit(Packing { bytes_max: 0, ..ROOMY }, |overlay| overlay.put(Space::Log, key(0, 9), "a"));
+    let is_cached = |stores: &Stores, counter| {
+        stores.records.view(&ColdStore).is_cached(&Extent::range(Space::Log, key(0, counter), key(0, u64::MAX), 1))
+    };
+    assert!(!is_cached(&stores, 10));
+    stores.commit(ROOMY, |overlay| overlay.put(Space::Log, key(0, 10), "b"));
+    assert!(is_cached(&stores, 11) && !is_cached(&stores, 9));
 }
 
 #[test]

@@ -94,7 +94,8 @@ impl<S: Storage, I: Borrow<Index>> Storage for LogView<S, I> {
     }
 
     fn is_cached(&self, extent: &Extent) -> bool {
-        self.store.is_cached(extent)
+        let is_empty = |to: &[u8]| self.index.borrow().excludes_rows(Position::of(&extent.from), Position::of(to));
+        extent.space == Space::Log && extent.to.as_deref().is_some_and(is_empty) || self.store.is_cached(extent)
     }
 
     fn snapshot(&self) -> Option<SharedStorage> {

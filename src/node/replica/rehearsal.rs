@@ -5,9 +5,10 @@
 
 use super::cache::object_cache::Held;
 use super::garbage::{Abridgement, Omit};
+use super::keys::log_key;
 use super::{Overlay, Replica};
 use crate::data::clock::Now;
-use crate::data::id::OpId;
+use crate::data::id::{Dot, Incarnation, OpId};
 use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::operation::Operation;
@@ -16,7 +17,7 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::types::facts::Reach;
 use crate::node::types::needs::Handling;
 use crate::node::types::walk::{Progress, Walk, WalkLimits};
-use crate::storage::{Extent, StoreError};
+use crate::storage::{Extent, Space, StoreError};
 use crate::wire::message::{PAGE_BYTES, STEP_ROWS, Scope};
 
 /// The rehearsal of a walk ends after this many phases, or once they have read the rows of a step.
@@ -73,7 +74,6 @@ impl Replica {
         if !needs.is_read() && needs.rows.are_scored() {
             self.has_sorted_member(overlay, key)?;
         }
-
         if needs.is_read() { Ok(()) } else { self.rehearse_type(overlay, key, &prefix) }
     }
 
@@ -114,6 +114,14 @@ impl Replica {
             None if self.held_digest(overlay, key, scope).is_some() => Ok(()),
             None => self.read(overlay, key, scope).map(drop),
         }
+    }
+
+    /// Announces the read with which a lane checks the end of a log before it records the first entry there (`log_records`).
+    pub(crate) fn rehearse_log_entry(&self, overlay: &Overlay, key: &Key, by: Incarnation) -> Result<(), StoreError> {
+        let partition = self.partition_of(key);
+        let Some(state) = self.loaded(partition) else { return Ok(()) };
+        let at = |counter| log_key(partition, Dot { incarnation: by, counter });
+        overlay.expect([Extent::range(Space::Log, at(state.seen.greatest(by).saturating_add(1)), at(u64::MAX), 1)])
     }
 
     /// Reads what any write to a key needs: its row kinds and its rules.

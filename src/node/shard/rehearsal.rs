@@ -60,7 +60,12 @@ impl Shard {
         if decoded.check(op, self.view.version()).is_err() || operation.check(&self.options).is_err() {
             return Ok(());
         }
-        self.replica.uncounted(|replica| replica.rehearse_operation(overlay, now, (key, operation), limits))
+        let rows = self.replica.uncounted(|replica| replica.rehearse_operation(overlay, now, (key, operation), limits));
+        if operation.needs().is_read() {
+            rows
+        } else {
+            rows.and(self.replica.rehearse_log_entry(overlay, key, self.replica.incarnation))
+        }
     }
 
     pub(crate) fn rehearse_message(
@@ -81,7 +86,6 @@ impl Shard {
             return overlay.expect([compared_extent(handover.partition, after, row_page_bytes(&self.options))]);
         }
         let singles = message.singles();
-
         let bodies = singles.iter().map(|single| (single.partition, &single.body));
         let own = message.data_bodies().iter().filter(|_| singles.is_empty()).map(|body| (message.partition(), body));
         all(bodies.chain(own).map(|(partition, body)| self.rehearse_body(now, partition, body, overlay)))
@@ -114,13 +118,15 @@ impl Shard {
             Body::Compare { from, .. } => overlay.expect([piece_extent(partition, from)]),
             Body::SyncPull { after } => overlay.expect([Replica::page_extent(partition, after.as_ref(), sync_bytes)]),
             Body::SyncPage { after, .. } => overlay.expect([compared_extent(partition, after.as_ref(), sync_bytes)]),
-
             Body::Read { key, scope, digest, op_id, .. } => {
                 replica.rehearse_read(overlay, (key, scope), requested_abridgement(*digest), *op_id)
             }
             Body::Replicate { delta, .. } => {
                 let Delta { key, mutations, .. } = &**delta;
-                replica.rehearse_changes(overlay, key, mutations.iter().flat_map(|one| &one.effects).map(|it| &it.path))
+                let log =
+                    mutations.first().map_or(Ok(()), |it| replica.rehearse_log_entry(overlay, key, it.dot.incarnation));
+                let paths = mutations.iter().flat_map(|one| &one.effects).map(|it| &it.path);
+                log.and(replica.rehearse_changes(overlay, key, paths))
             }
             Body::Repair { key, rows, .. } => replica.rehearse_changes(overlay, key, rows.iter().map(|row| &row.path)),
             Body::Pull { have } if replica.loaded(partition).is_some() => {
