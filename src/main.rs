@@ -10,11 +10,13 @@ use std::process::ExitCode;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 // Disables transparent huge pages: they increased a node's memory use without a measurable speed-up.
+// Keeps freed blocks of 8 MiB or more for reuse, like smaller ones. Each copy of a large value would otherwise fault its
+// pages in again, which doubles the time for which the value holds its lane.
 // SAFETY: jemalloc reads its options from this symbol as a pointer to a NUL-terminated string. Its own definition of
 // the symbol is weak.
 #[cfg(feature = "jemalloc")]
 #[unsafe(export_name = "malloc_conf")]
-static ALLOCATOR_SETTINGS: &[u8; 10] = b"thp:never\0";
+static ALLOCATOR_SETTINGS: &[u8; 31] = b"thp:never,oversize_threshold:0\0";
 
 fn main() -> ExitCode {
     tidewater::cli::main()
