@@ -117,10 +117,6 @@ pub const AWAITED_US: u64 = 100_000;
 /// more than this long after the node's start, and at most this far ahead of the local clock.
 const OP_ID_AHEAD_MS: u64 = 1_000;
 
-/// The memory limit for the entries of a key that one request deletes or replaces. `ShardOptions::entries_max` limits
-/// their number.
-const ENTRIES_BYTES_MAX: usize = 16 << 20;
-
 /// The time that a node needs after a stall to read and decrypt the messages that arrived during the stall.
 pub(crate) const STALL_RECOVERY_US: u64 = 100_000;
 #[doc(hidden)]

@@ -25,6 +25,9 @@ pub(super) fn stored_rows(
     let mut keys: Vec<(Vec<u8>, usize)> = effects.iter().map(|effect| row_key(prefix, &effect.path)).zip(0..).collect();
     keys.sort_unstable();
     let (from, to) = (&keys[0].0, [&keys[keys.len() - 1].0[..], &[0]].concat());
+    // The store remembers a run of deleted rows once a scan has passed it. Otherwise the pages of a long removal would leave one run
+    // of millions, which the next scan of the collection would have to pass in one step.
+    overlay.store().scan_back(Space::Rows, prefix, from, &mut |_, _| false)?;
     let (mut rows, mut wanted) = (vec![None; effects.len()], keys.iter().peekable());
     let mut spare_bytes = 4 * LOOKUP_BYTES;
     try_scan(overlay, Space::Rows, from, &to, |at, value| {

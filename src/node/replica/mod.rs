@@ -115,6 +115,9 @@ pub type Turn<'a> = Overlay<'a>;
 
 /// Size limit for decoding a stored value. It stops a corrupt length field from causing a huge allocation.
 const STORED_BYTES_MAX: usize = 64 << 20;
+/// The memory limit for the entries of a key that one request deletes or replaces. `ShardOptions::entries_max` limits
+/// their number.
+pub(crate) const ENTRIES_BYTES_MAX: usize = 16 << 20;
 
 /// The [`KindIndex`] may use the object cache's capacity divided by this, on top of the cache's own memory.
 const KIND_INDEX_DIVISOR: u64 = 8;

@@ -3,12 +3,14 @@
 //! A rehearsal uses the replica's own reads, and ends at the first one that the store's cache cannot answer. It changes only
 //! caches, so the input still gets the same result, and waits for any row that was left out.
 
+use super::bulk_removal::stored_rows;
 use super::cache::object_cache::Held;
 use super::garbage::{Abridgement, Omit};
 use super::keys::log_key;
-use super::{Overlay, Replica};
+use super::{ENTRIES_BYTES_MAX, Overlay, Replica};
 use crate::data::clock::Now;
 use crate::data::id::{Dot, Incarnation, OpId};
+use crate::data::mutation::{Delta, Mutation};
 use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::operation::Operation;
@@ -43,13 +45,13 @@ impl Replica {
         result
     }
 
-    /// Reads what the coordinator of a valid operation reads from its own replica.
+    /// Reads what the coordinator of a valid operation reads from its own replica. It deletes at most `deleted_max` entries at once.
     pub(crate) fn rehearse_operation(
         &mut self,
         overlay: &Overlay,
         now: Now,
         (key, operation): (&Key, Operation),
-        limits: WalkLimits,
+        (limits, deleted_max): (WalkLimits, usize),
     ) -> Result<(), StoreError> {
         let Some(prefix) = self.prefix_to_rehearse(key) else { return Ok(()) };
         let (needs, walk) = (operation.needs(), operation.walk(limits));
@@ -66,7 +68,7 @@ impl Replica {
             None if needs.replaces() && !needs.has_pre_read() && self.is_plain_text(overlay, key)? => return Ok(()),
             // A larger key is refused, or deleted in pages.
             None if needs.handling == Handling::DeletesAll
-                && self.has_more_entries(overlay, key, STEP_ROWS, PAGE_BYTES)? => {}
+                && self.has_more_entries(overlay, key, deleted_max, ENTRIES_BYTES_MAX)? => {}
             None => {
                 drop(self.read_live(overlay, key, &operation.scope(Reach::default()), (Omit::Removed, now.wall_ms))?)
             }
@@ -128,6 +130,21 @@ impl Replica {
     fn rehearse_type(&mut self, overlay: &Overlay, key: &Key, prefix: &[u8]) -> Result<(), StoreError> {
         self.mask(overlay, key)?;
         self.rules(overlay, prefix).map(drop)
+    }
+
+    /// Reads what an owner needs to apply another node's write.
+    pub(crate) fn rehearse_delta(&mut self, overlay: &Overlay, delta: &Delta) -> Result<(), StoreError> {
+        let Delta { key, mutations, .. } = delta;
+        let (Some(prefix), Some(first)) = (self.prefix_to_rehearse(key), mutations.first()) else { return Ok(()) };
+        let log = self.rehearse_log_entry(overlay, key, first.dot.incarnation);
+        let mut paths = Vec::new();
+        for Mutation { effects, .. } in mutations {
+            // A lookup of each row that this scan has found would cost more than the removal itself.
+            let mut scanned = stored_rows(overlay, &prefix, effects)?.into_iter();
+            paths.extend(effects.iter().map(|effect| (&effect.path, scanned.next().flatten().is_some())));
+        }
+        self.rehearse_index_changes(overlay, &prefix, paths.iter().filter(|it| it.1).map(|it| it.0))?;
+        log.and(self.rehearse_changes(overlay, key, paths.iter().filter(|it| !it.1).map(|it| it.0)))
     }
 
     /// Reads the rows at `paths` and their index entries, which another node's write is about to change.

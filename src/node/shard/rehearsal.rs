@@ -6,7 +6,6 @@ use super::Shard;
 use super::dispatch::requested_abridgement;
 use crate::data::clock::Now;
 use crate::data::id::Partition;
-use crate::data::mutation::Delta;
 use crate::data::op::{Key, Op, Request};
 use crate::node::event::Event;
 use crate::node::repair::pulls::row_page_bytes;
@@ -16,8 +15,9 @@ use crate::node::replica::{Overlay, Replica};
 use crate::node::types::walk::WalkLimits;
 use crate::storage::StoreError;
 use crate::wire::carriers::op::Decoded;
+use crate::wire::carriers::step_role::StepRole;
 use crate::wire::control::HandoverBody;
-use crate::wire::message::Body;
+use crate::wire::message::{Body, STEP_ROWS};
 use crate::wire::serial::{SerialBody, Task};
 use crate::wire::shard_message::Message;
 use crate::wire::unit::Action;
@@ -56,7 +56,9 @@ impl Shard {
         (op, decoded): (&Op, &Decoded),
         overlay: &Overlay,
     ) -> Result<(), StoreError> {
-        let (operation, limits) = (decoded.operation(op), WalkLimits::of(&self.options));
+        let deleted_max =
+            if decoded.step_role() == Some(StepRole::Whole) { STEP_ROWS } else { self.options.entries_max };
+        let (operation, limits) = (decoded.operation(op), (WalkLimits::of(&self.options), deleted_max));
         if decoded.check(op, self.view.version()).is_err() || operation.check(&self.options).is_err() {
             return Ok(());
         }
@@ -121,13 +123,7 @@ impl Shard {
             Body::Read { key, scope, digest, op_id, .. } => {
                 replica.rehearse_read(overlay, (key, scope), requested_abridgement(*digest), *op_id)
             }
-            Body::Replicate { delta, .. } => {
-                let Delta { key, mutations, .. } = &**delta;
-                let log =
-                    mutations.first().map_or(Ok(()), |it| replica.rehearse_log_entry(overlay, key, it.dot.incarnation));
-                let paths = mutations.iter().flat_map(|one| &one.effects).map(|it| &it.path);
-                log.and(replica.rehearse_changes(overlay, key, paths))
-            }
+            Body::Replicate { delta, .. } => replica.rehearse_delta(overlay, delta),
             Body::Repair { key, rows, .. } => replica.rehearse_changes(overlay, key, rows.iter().map(|row| &row.path)),
             Body::Pull { have } if replica.loaded(partition).is_some() => {
                 replica.log_page(overlay, partition, have, page_bytes, message_bytes_max).map(drop)
