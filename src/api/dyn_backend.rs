@@ -96,6 +96,8 @@ erase! {
     fn scan_round(&self, scans: Vec<ScanRequest>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>>;
     fn as_handle(&self) -> Option<&Handle>;
     fn member(&self) -> Option<&dyn Member>;
+    fn node(&self) -> Option<&dyn Member>;
+    fn holds_keys(&self) -> bool;
     fn access(&self) -> Access;
     fn stores_replies(&self) -> bool;
     fn has_version_8(&self) -> bool;

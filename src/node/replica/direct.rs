@@ -58,8 +58,7 @@ impl Replica {
         } else {
             answer_collection(rows, operation)
         };
-        self.objects.hits += u64::from(reply.is_some());
-        Ok(reply)
+        Ok(reply.inspect(|_| self.objects.count_hit()))
     }
 }
 

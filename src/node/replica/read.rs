@@ -127,7 +127,7 @@ impl Replica {
                     let changed = if touched { with_changes(rows, overlay, &prefix)? } else { None };
                     if !touched || changed.is_some() {
                         let mut rows = unpack(changed.as_ref().unwrap_or(rows), scope)?;
-                        self.objects.hits += 1;
+                        self.objects.count_hit();
                         scope.cut(&mut rows);
                         return Ok(rows);
                     }

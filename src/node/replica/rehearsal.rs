@@ -4,7 +4,7 @@
 //! caches, so the input still gets the same result, and waits for any row that was left out.
 
 use super::bulk_removal::stored_rows;
-use super::cache::object_cache::Held;
+use super::cache::object_cache::{Held, Objects};
 use super::garbage::{Abridgement, Omit};
 use super::keys::log_key;
 use super::{ENTRIES_BYTES_MAX, Overlay, Replica};
@@ -37,11 +37,14 @@ impl Replica {
         self.objects.get(prefix).is_some_and(|known| matches!(known.held, Held::All(_)))
     }
 
-    /// Calls `rehearse` without counting its lookups in the statistics of the cache.
-    pub(crate) fn uncounted<T>(&mut self, rehearse: impl FnOnce(&mut Self) -> T) -> T {
-        let counts = (self.objects.hits, self.objects.misses);
+    /// Calls `rehearse`. The statistics of the cache omit its lookups, except one that spares the real read of `key` the store.
+    pub(crate) fn counting_once<T>(&mut self, key: Option<&Key>, rehearse: impl FnOnce(&mut Self) -> T) -> T {
+        let Objects { hits, misses, rehearsed, .. } = self.objects;
+        let uncached = key.and_then(|key| self.prefix_to_rehearse(key)).filter(|prefix| !self.is_held_whole(prefix));
         let result = rehearse(self);
-        (self.objects.hits, self.objects.misses) = counts;
+        let has_missed = self.objects.misses > misses;
+        let cached = u64::from(has_missed && uncached.is_some_and(|prefix| self.is_held_whole(&prefix)));
+        (self.objects.hits, self.objects.misses, self.objects.rehearsed) = (hits, misses + cached, rehearsed + cached);
         result
     }
 

@@ -389,7 +389,7 @@ impl Shard {
         };
         let rows = if owner {
             if theirs.is_some() && theirs == self.replica.held_digest(overlay, &key, &scope) {
-                self.replica.objects.hits += 1;
+                self.replica.objects.count_hit();
                 Rows::Same
             } else {
                 let object = Object::new(match requested_abridgement(theirs) {

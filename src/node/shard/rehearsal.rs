@@ -62,7 +62,9 @@ impl Shard {
         if decoded.check(op, self.view.version()).is_err() || operation.check(&self.options).is_err() {
             return Ok(());
         }
-        let rows = self.replica.uncounted(|replica| replica.rehearse_operation(overlay, now, (key, operation), limits));
+        let rows = self
+            .replica
+            .counting_once(Some(key), |replica| replica.rehearse_operation(overlay, now, (key, operation), limits));
         if operation.needs().is_read() {
             rows
         } else {
@@ -116,7 +118,8 @@ impl Shard {
         }
         let (page_bytes, message_bytes_max) = (self.options.page_bytes, self.options.message_bytes_max);
         let sync_bytes = row_page_bytes(&self.options);
-        self.replica.uncounted(|replica| match body {
+        let read_key = if let Body::Read { key, .. } = body { Some(key) } else { None };
+        self.replica.counting_once(read_key, |replica| match body {
             Body::Compare { from, .. } => overlay.expect([piece_extent(partition, from)]),
             Body::SyncPull { after } => overlay.expect([Replica::page_extent(partition, after.as_ref(), sync_bytes)]),
             Body::SyncPage { after, .. } => overlay.expect([compared_extent(partition, after.as_ref(), sync_bytes)]),

@@ -112,7 +112,7 @@ pub(in crate::node::coordinator) fn start_reading(
         && let Some(rows) = cx.replica.plain_text(cx.overlay, &request.key)
     {
         let text = read::text(rows, as_of)?;
-        cx.replica.objects.hits += 1;
+        cx.replica.objects.count_hit();
         running.receipt.needed = quorum.needed();
         running.receipt.acks = acks.values().cloned().collect();
         if running.bounded.is_some() {
@@ -644,7 +644,9 @@ fn read_locally(
     let (key, partition, scope) = (&running.request.key, running.partition, &reads.scope);
     // A read that needs no other replica has already tried the cache above.
     let plain = if is_get && !alone { cx.replica.plain_text(cx.overlay, key).cloned() } else { None };
-    cx.replica.objects.hits += u64::from(plain.is_some());
+    if plain.is_some() {
+        cx.replica.objects.count_hit();
+    }
     let (omit, wall_ms) = abridged::abridgement(cx, running);
     let may_abridge = alone && !running.skips_digests
         || matches!(reads.reread, Reread::NotSent) && cx.view.has(Capability::AbridgedReads);

@@ -21,7 +21,7 @@ use crate::ring::capability::Capability;
 use crate::ring::slot::slot;
 use crate::storage::StoreError;
 use crate::wire::bundle::{BYTES_MAX, COMMANDS_MAX, Command, Decline, Turn, Verdict, Work, is_unbounded_read};
-use crate::wire::carriers::op::Decoded;
+use crate::wire::carriers::op::{Decoded, carried_type};
 use crate::wire::message::PAGE_PLACES;
 use crate::wire::unit::{Action, LockId};
 
@@ -261,7 +261,7 @@ impl Trial<'_> {
             }
             self.keys.push(key.clone());
         }
-        self.string_bytes += if let Op::Set { value, .. } = &op { value.len() } else { 0 };
+        self.string_bytes += if sets_string(&op) { op.payload_bytes() } else { 0 };
         let Request { consistency, timeout_us, .. } = bundle.request;
         let request = Request { consistency, timeout_us, op_id, fresh: true, remember, ..Request::new(key, op) };
         let response = match self.start(cx, request).map_err(Stop::Failed)?.ok_or(NOT_NOW)? {
@@ -334,6 +334,10 @@ impl StoredWrite {
     pub(super) fn has_popped(&self) -> bool {
         self.running.request.remember && self.has_effect()
     }
+}
+
+fn sets_string(op: &Op) -> bool {
+    carried_type(op).is_none() && Decoded::new(op).operation(op).needs().replaces()
 }
 
 fn is_pop(op: &Op) -> bool {

@@ -160,9 +160,19 @@ pub struct Objects {
     pub hits: u64,
     /// The number of reads that went to the store.
     pub misses: u64,
+    /// The keys that a rehearsal has brought into the cache. It has counted the miss of each, so the real read counts no hit.
+    pub rehearsed: u64,
 }
 
 impl Objects {
+    #[inline]
+    pub fn count_hit(&mut self) {
+        match self.rehearsed.checked_sub(1) {
+            Some(left) => self.rehearsed = left,
+            None => self.hits += 1,
+        }
+    }
+
     /// Creates a cache of about `bytes` bytes; 0 disables caching. `seed` seeds the key hash.
     pub fn new(bytes: u64, seed: u64) -> Self {
         let objects = (bytes / 1024) as usize;
@@ -172,6 +182,7 @@ impl Objects {
             hasher,
             eras: Vec::new(),
             hits: 0,
+            rehearsed: 0,
             misses: 0,
         }
     }

@@ -344,7 +344,6 @@ impl Replica {
     }
 
     /// Returns about `bytes_max` bytes of a partition's rows in key order, starting after the row key `after`.
-
     pub fn row_page(
         &mut self,
         overlay: &Overlay,

@@ -36,8 +36,10 @@ fn fill(cluster: &mut Cluster, (command, entry): (&str, &str), key: &str, count:
     }
 }
 
-/// Each row has the commands that fill and count a key, a removal, its reply, and the number of entries that it leaves.
-const REMOVALS: [((&str, &str), &str, &str, &str, usize); 13] = [
+/// The commands that fill and count a key, a removal, its reply, and the number of entries that it leaves.
+type Removal<'a> = ((&'a str, &'a str), &'a str, &'a str, &'a str, usize);
+
+const REMOVALS: [Removal; 13] = [
     (("SADD", "#"), "SCARD", "DEL @", ":1", 0),
     (("RPUSH", "#"), "LLEN", "DEL @", ":1", 0),
     (("RPUSH", "#"), "LLEN", "LTRIM @ 10 19", "+OK", 10),
