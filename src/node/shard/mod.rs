@@ -234,6 +234,11 @@ impl Shard {
         self.replica.clock.advance_to(wall_us);
     }
 
+    /// Returns the total size of the values, members and fields of the requests that this shard coordinates.
+    pub(crate) fn waiting_payload_bytes(&mut self) -> usize {
+        self.coordinator.requests().payload_bytes()
+    }
+
     /// Drains the client requests that became blocked in the current batch by a transaction, a script or a flush.
     pub(crate) fn take_waiting_requests(&mut self) -> Vec<super::io::RequestTicket> {
         let mut tickets = self.coordinator.requests().take_awaiting_units();

@@ -18,7 +18,7 @@ use crate::wire::codec;
 use crate::wire::message::{Body, PAGE_PLACES, STEP_ROWS};
 
 const EMPTIED_EVERY_US: u64 = 50_000;
-/// A step may write this many rows for each of its inputs, besides those that the inputs or the replies list.
+/// A step may write this many rows for each of its inputs, besides those that its inputs, requests or replies list.
 const WRITTEN_MAX: usize = 2 * STEP_ROWS;
 const READ_MAX: u64 = 4 * PAGE_PLACES as u64;
 /// An input or a reply has at least this many bytes for each row that it lists.
@@ -99,6 +99,11 @@ impl StepSize {
             _ => 0,
         };
         Self { inputs: inputs.len(), listed: inputs.iter().map(bytes).sum::<usize>() / LISTED_ROW_BYTES }
+    }
+
+    /// Adds the rows that the lane's waiting requests list. A `ZADD` reads first, so it writes its members in the step of a reply.
+    pub fn with_requests_of(self, lane: &mut Lane) -> Self {
+        Self { listed: self.listed + lane.shard.waiting_payload_bytes() / LISTED_ROW_BYTES, ..self }
     }
 }
 

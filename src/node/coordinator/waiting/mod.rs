@@ -142,6 +142,11 @@ impl Requests {
         self.parked.values().map(|running| &**running)
     }
 
+    /// Returns the total size of the values, members and fields that the waiting requests carry.
+    pub(crate) fn payload_bytes(&self) -> usize {
+        self.iter().map(|running| running.request.op.payload_bytes()).sum()
+    }
+
     /// Returns the tickets of the requests that `is_concerned` selects, in ascending order.
     pub(super) fn select(&self, is_concerned: impl Fn(&InFlightRequest) -> bool) -> Vec<Ticket> {
         self.parked.iter().filter(|(_, running)| is_concerned(running)).map(|(ticket, _)| *ticket).collect()
