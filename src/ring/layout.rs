@@ -95,6 +95,15 @@ impl Layout {
         Self { version: self.version + 1, parent: self.hash(), ..self.clone() }
     }
 
+    /// Gives each member the addresses of its entry in `moved`, if it has one.
+    pub(crate) fn take_addresses<'a>(&mut self, moved: impl IntoIterator<Item = &'a Member>) {
+        for Member { id, quic, resp, http, .. } in moved {
+            if let Some(member) = self.members.iter_mut().find(|member| member.id == *id) {
+                (member.quic, member.resp, member.http) = (quic.clone(), resp.clone(), http.clone());
+            }
+        }
+    }
+
     /// Checks that a cluster can run with this layout. Call it on every layout read from a file or received from a
     /// node.
     pub fn validate(&self) -> Result<(), LayoutError> {

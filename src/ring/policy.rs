@@ -90,13 +90,14 @@ impl Record {
             None => drop(next.policies.remove(policy)),
             Some(Rule::Serial) => drop(next.policies.insert(policy.clone())),
             Some(Rule::Levels(choices)) => {
-                check_levels(&self.layout, choices).map_err(CommandError::BadPolicy)?;
+                for layout in [&self.layout, self.target()] {
+                    check_levels(layout, choices).map_err(CommandError::BadPolicy)?;
+                }
                 next.levels.insert(policy.clone(), choices);
             }
         }
         validate(&next.policies, &next.levels, next.version)?;
-        // A new epoch would restart the current phase of a layout change.
-        if self.is_stable() { Ok(next) } else { Err(CommandError::InProgress) }
+        Ok(next)
     }
 
     /// Returns the policies that `layout` cannot meet without the evicted members.
@@ -151,12 +152,22 @@ mod tests {
         let record = add(&finalized(3, &["a", "b", "c"]), 1, "lock:").unwrap();
         let recovery = Recovery { epoch: 2, lost: [NodeId::from_name("c")].into(), moved: Vec::new() };
         let recovered = record.after(&Command::Recover(recovery), |_| false).unwrap();
-        assert_eq!(add(&recovered, 0, "x"), Err(CommandError::InProgress));
         let keys = [(1, "lock:a"), (1, "lock"), (0, "lock:a")];
         for view in std::iter::successors(Some(recovered), Record::advanced).map(|record| View::of_record(&record)) {
             let covered = keys.map(|(db, key)| view.is_serial(&Key { namespace: Namespace(db), bytes: key.into() }));
             assert_eq!(covered, [true, false, false]);
         }
+    }
+
+    #[test]
+    fn a_policy_must_suit_both_layouts_of_a_change() {
+        let before = finalized(3, &["a", "b", "c"]);
+        let shrinking = before.after(&Command::Apply(Layout { replicas: 2, ..before.layout.successor() }), |_| true);
+        let set = |count| {
+            let choices = Choices { write: Some(Level::Count(count)), ..Choices::default() };
+            shrinking.as_ref().unwrap().after(&Command::SetLevels(Policy::new(Namespace(0), "x"), choices), |_| true)
+        };
+        assert!(set(2).is_ok() && matches!(set(3), Err(CommandError::BadPolicy(_))));
     }
 
     #[test]

@@ -122,7 +122,8 @@ pub(crate) struct Record {
 pub(crate) enum Command {
     /// Raises the cluster version to [`LATEST_VERSION`].
     Finalize,
-    /// Starts the change to this layout, which must be the direct successor of the current one.
+    /// Starts the change to this layout, which must be the direct successor of the one that serves reads. If it differs
+    /// only in addresses, it takes effect at once, also during another change.
     Apply(Layout),
     /// Abandons the change to the layout with this version.
     Abort {
@@ -306,7 +307,7 @@ impl Record {
     pub(crate) fn reflects(&self, command: &Command) -> bool {
         match command {
             Command::Finalize => self.version >= LATEST_VERSION,
-            Command::Apply(layout) => self.target() == layout,
+            Command::Apply(layout) => self.target() == layout || self.layout == *layout,
             Command::Abort { version } => self.target().version < *version,
             Command::Evict { node, .. } => !self.is_active(*node),
             Command::Recover(recovery) => recovery.lost.iter().all(|node| !self.is_active(*node)),
@@ -319,6 +320,9 @@ impl Record {
     }
 
     /// Returns the record that carries out a command. `is_up` reports the liveness of a member.
+    ///
+    /// A command that moves no data leaves a running change in its phase. The members then repeat that phase's questions in
+    /// the new epoch, but keep the partitions that they have copied.
     pub(crate) fn after(&self, command: &Command, is_up: impl Fn(NodeId) -> bool) -> Result<Self, CommandError> {
         match command {
             Command::Finalize if !self.is_stable() => Err(CommandError::InProgress),
@@ -330,8 +334,6 @@ impl Record {
             Command::SetNotified(_) if !self.has(Capability::Notifications) => Err(CommandError::BadPolicy(
                 "keyspace notifications need cluster version 9; run `tidewater upgrade finalize` first".into(),
             )),
-            // A new epoch would restart the current phase of a layout change.
-            Command::SetNotified(_) if !self.is_stable() => Err(CommandError::InProgress),
             Command::SetNotified(notified) => Ok(Self { notified: *notified, ..self.successor() }),
             _ if !self.has(Capability::Record) => Err(CommandError::NotFinalized),
             Command::Apply(layout) => self.after_apply(layout, is_up),
@@ -346,11 +348,8 @@ impl Record {
     /// node's `[layout]` section) or, if that is `None`, from [`Change::other`]. A recovery fixes the addresses.
     pub(crate) fn with_current_addresses(mut self, configured: Option<&Layout>) -> Self {
         let source = configured.or(self.change.as_ref().map(|change| &change.other));
-        for member in self.layout.members.iter_mut().filter(|_| self.layout.version == 1 && self.epoch < EPOCH_LEAP) {
-            if let Some(current) = source.and_then(|layout| layout.member(member.id)) {
-                (member.quic, member.resp, member.http) =
-                    (current.quic.clone(), current.resp.clone(), current.http.clone());
-            }
+        if let Some(source) = source.filter(|_| self.layout.version == 1 && self.epoch < EPOCH_LEAP) {
+            self.layout.take_addresses(&source.members);
         }
         self
     }
@@ -377,7 +376,8 @@ impl Record {
     }
 
     fn after_apply(&self, layout: &Layout, is_up: impl Fn(NodeId) -> bool) -> Result<Self, CommandError> {
-        if !self.is_stable() {
+        let moves_data = layout.hash() != self.layout.hash();
+        if moves_data && !self.is_stable() {
             return Err(CommandError::InProgress);
         }
         if layout.version != self.layout.version + 1 || layout.parent != self.layout.hash() {
@@ -387,11 +387,20 @@ impl Record {
         if layout.partitions != self.layout.partitions {
             return Err(CommandError::Invalid("the number of partitions cannot change".into()));
         }
-        // New addresses move no data, and the node that has them may be unreachable until they are applied.
-        if layout.hash() == self.layout.hash() {
-            return Ok(Self { layout: layout.clone(), ..self.successor() });
+        // A node with new addresses may be unreachable until they are applied.
+        if moves_data { self.check_all_up(is_up).map(|()| self.starting(layout.clone())) } else { self.moved(layout) }
+    }
+
+    /// Returns the record with the addresses of `layout`. The other layout of a change gets them too, and its version rises
+    /// as well, so that clients see a higher one at the switch.
+    fn moved(&self, layout: &Layout) -> Result<Self, CommandError> {
+        let mut next = Self { layout: layout.clone(), ..self.successor() };
+        if let Some(Change { other, .. }) = &mut next.change {
+            other.version += 1;
+            other.take_addresses(layout.members.iter().filter(|member| !self.layout.members.contains(member)));
+            other.validate().map_err(|error| CommandError::Invalid(error.to_string()))?;
         }
-        self.check_all_up(is_up).map(|()| self.starting(layout.clone()))
+        Ok(next)
     }
 
     pub(super) fn check_all_up(&self, is_up: impl Fn(NodeId) -> bool) -> Result<(), CommandError> {
@@ -573,6 +582,39 @@ pub(crate) mod tests {
         moved.members[0].quic = "elsewhere:1".into();
         let after = before.after(&Command::Apply(moved.clone()), |_| false).expect("no data moves");
         assert!(after.is_stable() && after.layout == moved);
+    }
+
+    #[test]
+    fn settings_and_addresses_change_in_every_phase_and_outlast_the_change() {
+        let before = finalized(3, &["a", "b", "c"]);
+        let forward = steps(before.after(&apply(&before, &["a", "b", "c", "d"]), |_| true).expect("all are up"));
+        let aborted = steps(forward[0].after(&Command::Abort { version: 2 }, |_| true).expect("before the switch"));
+        let evicting = steps(forward[0].after(&evict("c"), |_| false).expect("a quorum remains"));
+        let policy = Policy::new(crate::data::id::Namespace(0), "lock:");
+        for record in [forward, aborted, evicting].concat() {
+            let mut moved = record.layout.successor();
+            moved.members[0].quic = "elsewhere:1".into();
+            let commands = [Command::Apply(moved), Command::AddPolicy(policy.clone())];
+            let run = |now: Record, command| now.after(command, |_| false).expect("no data moves");
+            let after = commands.iter().fold(record.clone(), run);
+            assert!(after.phase() == record.phase() && commands.iter().all(|command| after.reflects(command)));
+            let later = steps(after);
+            for pair in later.windows(2) {
+                assert!(pair[0].layout == pair[1].layout || pair[0].layout.version < pair[1].layout.version);
+            }
+            assert!(later.iter().all(|it| it.layout.members[0].quic == "elsewhere:1" && it.reflects(&commands[1])));
+            let end = |records: Vec<Record>| records.last().map(|record| record.layout.hash());
+            assert_eq!(end(later), end(steps(record)));
+        }
+    }
+
+    #[test]
+    fn a_new_address_must_not_be_that_of_a_joining_node() {
+        let before = finalized(3, &["a", "b", "c"]);
+        let copy = before.after(&apply(&before, &["a", "b", "c", "d"]), |_| true).expect("all are up");
+        let mut moved = copy.layout.successor();
+        moved.members[0].quic = "d:1".into();
+        assert!(matches!(copy.after(&Command::Apply(moved), |_| true), Err(CommandError::Invalid(_))));
     }
 
     #[test]

@@ -52,11 +52,7 @@ impl Record {
             next.layout = next.layout.successor();
         }
         for layout in [&mut next.layout].into_iter().chain(next.change.as_mut().map(|change| &mut change.other)) {
-            for member in &mut layout.members {
-                if let Some(moved) = recovery.moved.iter().find(|moved| moved.id == member.id).cloned() {
-                    (member.quic, member.resp, member.http) = (moved.quic, moved.resp, moved.http);
-                }
-            }
+            layout.take_addresses(&recovery.moved);
             layout.validate().map_err(|error| CommandError::Invalid(error.to_string()))?;
         }
         Ok(next)

@@ -6,7 +6,9 @@ use serde_json::Value;
 use tidewater::data::consistency::Consistency;
 
 use crate::cluster::layout::{members, show};
-use crate::common::{Cluster, Collection, LATEST_VERSION, Load, WAIT_MAX, Workload, run_test, told, until};
+use crate::common::{
+    Cluster, Collection, LATEST_VERSION, Load, Resp, WAIT_MAX, Workload, free_ports, run_test, told, until,
+};
 
 const LONGEST: Duration = Duration::from_secs(300);
 const CLIENTS: u32 = 4;
@@ -115,6 +117,37 @@ async fn apply_partly(cluster: &Cluster, plan: &str, number: usize) {
     let before = received(&cluster.operate(&format!("layout apply {plan} --output json")).await.expect(0).json());
     until("the joiner receives rows", WAIT_MAX * 3, async || received(&show(cluster).await) > before + 4_096).await;
     assert_eq!(show(cluster).await["change"]["phase"], "copy");
+}
+
+#[test]
+fn policies_notifications_and_addresses_change_while_a_dead_member_stalls_an_abort() {
+    run_test(LONGEST, async {
+        let mut cluster = Cluster::start_resizable(3, false).await;
+        cluster.operate("upgrade finalize --yes").await.expect(0);
+        write_ballast(&cluster).await;
+        let plan = plan_slow_joiner(&mut cluster).await;
+        apply_partly(&cluster, &plan, 4).await;
+        cluster.kill(3).await;
+        let notify = "CONFIG SET notify-keyspace-events Ex";
+        assert_eq!(Resp::connect(&cluster.node(1).resp).await.line(notify).await, "+OK");
+        cluster.operate("layout abort --yes").await.expect(0);
+        cluster.operate("policy add --prefix cart: --fallback one --wait-timeout 1s").await.fails(3, &["n3"]);
+        let add_serial = "policy add --prefix lock: --serial";
+        let pending = cluster.operate(&format!("{add_serial} --wait-timeout 1s")).await;
+        pending.fails(3, &["n3", "a layout change is in progress"]);
+
+        let (old, new) = (cluster.node(3).quic.clone(), format!("127.0.0.1:{}", free_ports(1)));
+        let plan = cluster.plan(&format!("set n3 --quic {new} --resp {new}")).await;
+        cluster.operate(&format!("layout apply {plan}")).await.expect(0);
+        told(&cluster.operate(&format!("layout apply {plan}")).await.expect(0).out, &["applied already"]);
+        assert_eq!(show(&cluster).await["change"]["phase"], "drain");
+        cluster.edit_settings(3, &old, &new);
+        cluster.restart(3).await;
+        let ended = cluster.operate("layout show --wait --output json").await.expect(0).json();
+        assert!(members(&ended) == ["n1", "n2", "n3"] && ended["nodes"][2]["quic"] == new, "{ended}");
+        cluster.operate(add_serial).await.expect(0);
+        told(&cluster.operate("policy list").await.expect(0).out, &["cart:", "lock:"]);
+    });
 }
 
 #[test]

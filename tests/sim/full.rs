@@ -73,6 +73,7 @@ fn new_seeds_of_every_aim_pass() {
                 "sim_finalized_from_7",
                 "sim_finalized_from_8",
                 "sim_finalized_from_9",
+                "sim_settings_in_changes",
             ],
             Aim::WholeUnits => &["sim_units_decided", "sim_units_unknown", "sim_units_read_in_outage"],
             Aim::LoneClients => &["sim_replies_after_return"],

@@ -40,6 +40,13 @@ impl MemberEdit {
 }
 
 impl Edit {
+    /// Returns true if the edit can change nothing but addresses.
+    pub(crate) fn sets_only_addresses(&self) -> bool {
+        let Self { add, remove, set, replicas } = self;
+        let keeps_place = set.as_ref().is_some_and(|(_, edit)| edit.weight.is_none() && edit.zone.is_none());
+        keeps_place && add.is_empty() && remove.is_empty() && replicas.is_none()
+    }
+
     /// Returns the layout that follows `current`, with this edit applied. If `earlier`, the layout of a plan that has
     /// not been applied yet, is given, the edit is applied on top of that layout.
     pub(crate) fn next_layout(&self, current: &Layout, earlier: Option<Layout>) -> Result<Layout, ChangeError> {

@@ -86,7 +86,7 @@ impl Operator {
             _ => None,
         });
         let layout = found.ok_or(ChangeError::UnknownPlan(hash))?;
-        survey.check_stable()?;
+        survey.check_ready_for(&layout)?;
         if (layout.version, layout.parent) != (record.layout.version + 1, record.layout.hash()) {
             return Err(CommandError::Stale { current: record.layout.version }.into());
         }
@@ -97,7 +97,7 @@ impl Operator {
     /// Plans the change to `next` from the present partition sizes. Fails if a joining node cannot be reached at the
     /// address that `next` gives it, or may not join.
     pub(crate) async fn plan(&self, survey: &Survey, next: Layout) -> Result<LayoutPlan, ChangeError> {
-        survey.check_stable()?;
+        survey.check_ready_for(&next)?;
         let record = &survey.record;
         let mut disk_free = survey.disk_free();
         for member in next.members.iter().filter(|member| record.layout.member(member.id).is_none()) {
@@ -260,10 +260,17 @@ impl Operator {
         watch: impl FnMut(&Survey, &ChangeProgress),
     ) -> Result<Survey, ChangeError> {
         let survey = self.until_stable(longest, watch).await?;
-        match &survey.record.layout {
-            stable if stable == layout || stable.version > layout.version => Ok(survey),
-            stable => Err(ChangeError::Aborted(stable.version)),
-        }
+        let stable = &survey.record.layout;
+        if has_reached(stable, layout) { Ok(survey) } else { Err(ChangeError::Aborted(stable.version)) }
+    }
+}
+
+/// Returns true if a cluster that is stable at `stable` has applied `planned`, or has completed a later change. New addresses
+/// raise the version too, even if the change beside them is aborted.
+fn has_reached(stable: &Layout, planned: &Layout) -> bool {
+    match stable.hash() {
+        hash if hash == planned.hash() => stable.version >= planned.version,
+        hash => stable.version > planned.version && hash != planned.parent,
     }
 }
 
@@ -271,4 +278,19 @@ impl Operator {
 pub(super) fn may_pass(refusal: &CommandError) -> bool {
     use CommandError::{Busy, MembersDown, NoMajority, NotAVoter, NotFinalized, NotUpgraded, StillUp};
     matches!(refusal, Busy | NotAVoter | NoMajority | NotFinalized | NotUpgraded(_) | MembersDown(_) | StillUp(_))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ring::record::tests::layout;
+
+    #[test]
+    fn new_addresses_do_not_hide_an_abort() {
+        let old = layout(3, &["a", "b", "c"]);
+        let planned = Layout { replicas: 2, ..old.successor() };
+        let later = Layout { replicas: 1, ..planned.successor() };
+        assert!([&planned, &planned.successor(), &later].iter().all(|stable| has_reached(stable, &planned)));
+        assert!([&old, &old.successor().successor()].iter().all(|stable| !has_reached(stable, &planned)));
+    }
 }

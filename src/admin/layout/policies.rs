@@ -72,6 +72,9 @@ impl Operator {
         let silent = survey.record.active().filter(|member| survey.status(member).is_none());
         let silent: Vec<String> = silent.map(|member| member.name.clone()).collect();
         let mut obstacles: Vec<String> = survey.record.active().filter_map(describe).collect();
+        // Until a layout change has ended, an earlier write can be on nodes that the barrier does not ask.
+        obstacles
+            .extend((is_addition && !survey.record.is_stable()).then(|| "a layout change is in progress".to_owned()));
         obstacles.extend((!silent.is_empty()).then(|| awaited_members(&silent)));
         if !obstacles.is_empty() || !is_addition {
             return obstacles;

@@ -7,7 +7,7 @@ use crate::admin::format::counted;
 use crate::data::collect::CollectTree;
 use crate::data::id::NodeId;
 use crate::ring::capability::Capability;
-use crate::ring::layout::Member;
+use crate::ring::layout::{Layout, Member};
 use crate::ring::record::{CommandError, FIRST_VERSION, LATEST_VERSION, Phase, Record};
 use crate::wire::admin::ControlStatus;
 
@@ -134,14 +134,21 @@ impl Survey {
         if self.record.epoch > 0 || down.is_empty() { Ok(()) } else { Err(ChangeError::AwaitsMembers(down)) }
     }
 
+    /// Fails unless the cluster has a record that an operator can change.
+    pub(crate) fn check_finalized(&self) -> Result<(), ChangeError> {
+        self.check_started()?;
+        if self.record.has(Capability::Record) { Ok(()) } else { Err(CommandError::NotFinalized.into()) }
+    }
+
     /// Fails unless the cluster can start a layout change.
     pub(crate) fn check_stable(&self) -> Result<(), ChangeError> {
-        self.check_started()?;
-        match &self.record {
-            record if !record.has(Capability::Record) => Err(CommandError::NotFinalized.into()),
-            record if !record.is_stable() => Err(CommandError::InProgress.into()),
-            _ => Ok(()),
-        }
+        self.check_finalized()?;
+        if self.record.is_stable() { Ok(()) } else { Err(CommandError::InProgress.into()) }
+    }
+
+    /// Fails unless the cluster can go over to `next`. New addresses need not wait for a running change.
+    pub(super) fn check_ready_for(&self, next: &Layout) -> Result<(), ChangeError> {
+        if next.hash() == self.record.layout.hash() { self.check_finalized() } else { self.check_stable() }
     }
 }
 

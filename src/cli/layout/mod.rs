@@ -118,12 +118,13 @@ impl Session {
     }
 
     async fn plan(&self, survey: &Survey, edit: Edit, args: &PlanArgs) -> Result<(), Failure> {
-        survey.check_stable()?;
+        let edit = Edit { replicas: args.replicas, ..edit };
+        if edit.sets_only_addresses() { survey.check_finalized() } else { survey.check_stable() }?;
         let earlier = match args.plan {
             Some(hash) => Some(self.operator.staged(survey, hash).await?),
             None => None,
         };
-        let next = Edit { replicas: args.replicas, ..edit }.next_layout(&survey.record.layout, earlier)?;
+        let next = edit.next_layout(&survey.record.layout, earlier)?;
         let plan = self.operator.plan(survey, next).await?;
         self.operator.stage(survey, &plan).await?;
         let obstacle = Operator::check(survey, &plan).err().map(|error| error.to_string());
@@ -132,8 +133,9 @@ impl Session {
     }
 
     async fn apply(&mut self, survey: &Survey, hash: PlanHash, step: &StepArgs) -> Result<(), Failure> {
-        let target = survey.record.target();
-        if PlanHash::of(survey.record.origin, target) == hash {
+        let record = &survey.record;
+        let is_planned = |layout: &&Layout| PlanHash::of(record.origin, layout) == hash;
+        if let Some(target) = [record.target(), &record.layout].into_iter().find(is_planned) {
             self.note(&format!("Plan {hash} has been applied already."))?;
             return self.follow(Some(target), &step.wait).await;
         }

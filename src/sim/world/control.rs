@@ -222,6 +222,9 @@ impl World {
         let is_new = !moves.epochs.contains_key(&record.epoch);
         let old_version = moves.latest().record.version;
         let is_recovery = record.epoch > moves.latest().record.epoch + 1;
+        let latest = &moves.latest().record;
+        let is_setting =
+            record.change.is_some() && record.phase() == latest.phase() && record.evicted == latest.evicted;
         let decided = || Decided { record: record.clone(), view: View::of_record(record), at_us: self.now_us };
         moves.epochs.entry(record.epoch).or_insert_with(decided);
         // A new cluster has served nothing so far, so the checkers require the latest guarantees from the start.
@@ -233,6 +236,7 @@ impl World {
         if is_new {
             self.count(&format!("sim_finalized_from_{old_version}"), (record.version != old_version).into());
             self.count("sim_recoveries", is_recovery.into());
+            self.count("sim_settings_in_changes", is_setting.into());
             self.trace.line(|| format!("{:>10} {at} DECIDES {}", self.now_us, describe(record)));
             self.count(&format!("sim_phase_{}", record.phase().map_or("stable", |phase| phase.name())), 1);
             for evicted in (0..self.nodes.len()).filter(|node| record.evicted.contains(&self.nodes[*node].id)) {

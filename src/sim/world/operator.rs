@@ -1,11 +1,14 @@
-//! The simulated operator: upgrades nodes, changes the layout at random, aborts changes and evicts stopped members.
+//! The simulated operator: upgrades nodes, changes the layout and its settings at random, aborts changes and evicts stopped members.
 
 use super::events::Event;
 use super::{World, layout};
+use crate::data::choices::Choices;
+use crate::data::id::Namespace;
 use crate::node::control::ControlState;
 use crate::ring::capability::Capability;
 use crate::ring::circle::Fallbacks;
 use crate::ring::layout::Layout;
+use crate::ring::policy::Policy;
 use crate::ring::record::{Command, LATEST_VERSION, Record};
 use crate::sim::exemption::Exemption;
 use crate::sim::level_load;
@@ -14,6 +17,8 @@ use crate::sim::random::Random;
 
 /// The smallest number of nodes that only `sim --nodes` has.
 pub(super) const LARGE: usize = 10;
+/// The share of the operator's turns during a layout change in which a setting changes.
+const SETTINGS_PPM: u32 = 60_000;
 
 /// Returns a random layout over the plan's nodes, with at most the plan's number of replicas.
 pub(super) fn random_layout(plan: &Plan, random: &mut Random) -> Layout {
@@ -39,6 +44,21 @@ fn large_size(plan: &Plan, random: &Random) -> Option<usize> {
     let draw = &mut random.fork("large");
     (plan.nodes >= LARGE || plan.nodes >= 5 && draw.chance(300_000))
         .then(|| plan.nodes - draw.below(plan.nodes as u64 / 4 + 1) as usize)
+}
+
+/// Returns a command that moves no data, and that no client depends on: a new address, or a policy for unused keys.
+fn new_setting(record: &Record, random: &mut Random) -> Command {
+    let policy = Policy::new(Namespace(0), "unused:");
+    if random.chance(500_000) {
+        let mut layout = record.layout.successor();
+        let at = random.below(layout.members.len() as u64) as usize;
+        layout.members[at].http = format!("moved-{}:1", record.epoch);
+        Command::Apply(layout)
+    } else if record.levels.contains_key(&policy) {
+        Command::RemovePolicy(policy)
+    } else {
+        Command::SetLevels(policy, Choices { owners_only: Some(true), ..Choices::default() })
+    }
 }
 
 /// Returns the first layout of a run, which has the first nodes.
@@ -130,6 +150,8 @@ impl World {
             Some(Command::AddPolicy(policy))
         } else if let Some(stopped) = stopped.filter(|_| random.chance(150_000) && self.may_lose_votes()) {
             Some(Command::Evict { node: self.nodes[stopped].id, accept_data_loss: random.chance(300_000) })
+        } else if record.change.is_some() && random.fork("settings").chance(SETTINGS_PPM) {
+            Some(new_setting(record, &mut random.fork("setting")))
         } else if record.change.is_some() {
             random.chance(80_000).then(|| Command::Abort { version: record.target().version })
         } else if record.version == LATEST_VERSION
