@@ -165,7 +165,7 @@ impl Job<'_> {
         // Fail before the upload if too few members are up.
         let view = View::new(Arc::new(layout.clone()));
         let is_taking_part = |node, _| taking_part.iter().any(|member| member.id == node);
-        Coverage::check_halves(&view, is_taking_part).map_err(no_majority)?;
+        Coverage::check_majorities(&view, is_taking_part).map_err(no_majority)?;
         // The uploads continue while the lock has lapsed. `publish` notices if a pruning has deleted any of them.
         let mut members = tokio::select! {
             members = self.collect(taking_part) => members?,

@@ -38,9 +38,9 @@ pub(crate) async fn without_damaged_members(
     for (name, member) in &intact.members {
         inventories.insert(NodeId::from_name(name), load_inventory(target, member, manifest.layout.partitions).await?);
     }
-    match Coverage::check_checkpoints(&View::new(Arc::new(manifest.layout.clone())), &inventories) {
-        Ok(()) => Ok(intact),
-        Err(partitions) => {
+    match Coverage::partitions_at_risk(&View::new(Arc::new(manifest.layout.clone())), &inventories) {
+        0 => Ok(intact),
+        partitions => {
             let causes: Vec<String> =
                 intact.missing.iter().map(|(name, why)| format!("{name}: {}", why.escape_debug())).collect();
             Err(BackupError(format!(

@@ -33,8 +33,8 @@ pub(crate) struct Coverage {
 }
 
 impl Coverage {
-    /// Selects the checkpoints that form a backup. If a member is missing, every partition needs checkpoints from half
-    /// of its owners, not counting those still catching up. The error counts the partitions that fail this.
+    /// Selects the checkpoints that form a backup. If a member is missing, every partition needs checkpoints from a
+    /// majority of its owners, not counting those still catching up. The error counts the partitions that fail this.
     ///
     /// A checkpoint is left out if any member has fenced its store (excluded it after a long absence). That store may
     /// have missed tombstones that were garbage-collected since. A restore clears fences, so deleted values could
@@ -44,33 +44,40 @@ impl Coverage {
             |node: NodeId| checkpoints.values().any(|other| other.fences.contains(&(node, checkpoints[&node].store)));
         let included: BTreeSet<NodeId> = checkpoints.keys().copied().filter(|node| !is_fenced(*node)).collect_tree();
         let is_complete = view.layout.members.iter().all(|member| included.contains(&member.id));
+        let has_caught_up = |node: NodeId, partition: Partition| {
+            included.contains(&node)
+                && checkpoints[&node]
+                    .partitions
+                    .get(usize::from(partition.0))
+                    .is_some_and(|held| !held.is_bootstrapping)
+        };
         if !is_complete {
-            Self::check_halves(view, |node, at| included.contains(&node) && has_caught_up(checkpoints, node, at))?;
+            Self::check_majorities(view, has_caught_up)?;
         }
         Ok(Self { included, is_complete })
     }
 
-    /// Fails if `checkpoints` may lack a write that a majority of the owners acknowledged. The error counts such partitions.
-    pub(crate) fn check_checkpoints(view: &View, checkpoints: &BTreeMap<NodeId, Inventory>) -> Result<(), u32> {
-        Self::check_halves(view, |node, partition| has_caught_up(checkpoints, node, partition))
+    /// Counts the partitions for which `checkpoints` may lack a write that a majority of the owners acknowledged. Half
+    /// of the owners intersect every majority: one of two is enough, and so are two of three.
+    pub(crate) fn partitions_at_risk(view: &View, checkpoints: &BTreeMap<NodeId, Inventory>) -> usize {
+        let is_at_risk = |number: &u16| {
+            let copy_of = |node: NodeId| checkpoints.get(&node)?.partitions.get(usize::from(*number));
+            let copies = view.owners(Partition(*number)).filter_map(copy_of).filter(|copy| !copy.is_bootstrapping);
+            copies.count() * 2 < view.owner_count()
+        };
+        (0..view.layout.partitions).filter(is_at_risk).count()
     }
 
-    /// Checks that `counts` is true for half of each partition's owners. Those intersect every majority: one of two is
-    /// enough, and so are two of three. The error counts the failing partitions.
-    pub(crate) fn check_halves(view: &View, counts: impl Fn(NodeId, Partition) -> bool) -> Result<(), u32> {
+    /// Checks that `counts` is true for a majority of each partition's owners. The error counts the failing partitions.
+    pub(crate) fn check_majorities(view: &View, counts: impl Fn(NodeId, Partition) -> bool) -> Result<(), u32> {
         let is_uncovered = |partition: &Partition| {
-            view.owners(*partition).filter(|node| counts(*node, *partition)).count() * 2 < view.owner_count()
+            view.owners(*partition).filter(|node| counts(*node, *partition)).count() * 2 <= view.owner_count()
         };
         match (0..view.layout.partitions).map(Partition).filter(is_uncovered).count() {
             0 => Ok(()),
             uncovered => Err(uncovered as u32),
         }
     }
-}
-
-fn has_caught_up(checkpoints: &BTreeMap<NodeId, Inventory>, node: NodeId, partition: Partition) -> bool {
-    let copy = checkpoints.get(&node).and_then(|inventory| inventory.partitions.get(usize::from(partition.0)));
-    copy.is_some_and(|copy| !copy.is_bootstrapping)
 }
 
 /// The contents of a restored cluster once its replicas have converged.
