@@ -146,7 +146,7 @@ impl Rounds {
     const MAX: u8 = 16;
 
     /// Returns true if the `missing` entries are worth a load. They are not if the cache has failed to keep two loads. A compaction
-    /// can take one from a cache of any size. An extent without reuse is never kept, and gets one load.
+    /// can take one from a cache of any size. An extent without reuse is never kept, so it gets at most one load.
     pub fn advance(&mut self, missing: &[Extent]) -> bool {
         self.count += 1;
         let last = std::mem::replace(&mut self.first_missing, missing.first().cloned());

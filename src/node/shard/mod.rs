@@ -46,7 +46,7 @@ use std::sync::Arc;
 
 use crate::data::clock::Now;
 use crate::data::id::{Incarnation, NodeId, Partition, mix64};
-use crate::data::op::RequestError;
+use crate::data::op::{Op, RequestError};
 use crate::ring::capability::Capability;
 use crate::ring::lanes::LaneMap;
 use crate::ring::view::View;
@@ -234,9 +234,9 @@ impl Shard {
         self.replica.clock.advance_to(wall_us);
     }
 
-    /// Returns the total size of the values, members and fields of the requests that this shard coordinates.
-    pub(crate) fn waiting_payload_bytes(&mut self) -> usize {
-        self.coordinator.requests().payload_bytes()
+    /// Returns the operations of the requests that this shard coordinates.
+    pub(crate) fn waiting_operations(&mut self) -> impl Iterator<Item = &Op> {
+        self.coordinator.requests().operations()
     }
 
     /// Drains the client requests that became blocked in the current batch by a transaction, a script or a flush.

@@ -7,6 +7,7 @@ use std::cell::RefCell;
 
 use super::World;
 use crate::data::clock::Now;
+use crate::data::op::Op as Command;
 use crate::node::effects::Effects;
 use crate::node::event::Event as Input;
 use crate::node::lane::Lane;
@@ -103,7 +104,11 @@ impl StepSize {
 
     /// Adds the rows that the lane's waiting requests list. A `ZADD` reads first, so it writes its members in the step of a reply.
     pub fn with_requests_of(self, lane: &mut Lane) -> Self {
-        Self { listed: self.listed + lane.shard.waiting_payload_bytes() / LISTED_ROW_BYTES, ..self }
+        let is_one_row =
+            |op: &Command| matches!(op, Command::Set { .. } | Command::Append { .. } | Command::SiblingsPut { .. });
+        let bytes: usize =
+            lane.shard.waiting_operations().filter(|op| !is_one_row(op)).map(Command::payload_bytes).sum();
+        Self { listed: self.listed + bytes / LISTED_ROW_BYTES, ..self }
     }
 }
 

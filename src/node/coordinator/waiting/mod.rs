@@ -17,7 +17,7 @@ use super::request::{InFlightRequest, Stage};
 use super::unit::lock::Part;
 use crate::data::clock::Now;
 use crate::data::id::NodeId;
-use crate::data::op::{Key, RequestError};
+use crate::data::op::{Key, Op, RequestError};
 use crate::node::effects::Effects;
 use crate::node::health::Health;
 use crate::node::io::RequestTicket;
@@ -142,9 +142,8 @@ impl Requests {
         self.parked.values().map(|running| &**running)
     }
 
-    /// Returns the total size of the values, members and fields that the waiting requests carry.
-    pub(crate) fn payload_bytes(&self) -> usize {
-        self.iter().map(|running| running.request.op.payload_bytes()).sum()
+    pub(crate) fn operations(&self) -> impl Iterator<Item = &Op> {
+        self.iter().map(|running| &running.request.op)
     }
 
     /// Returns the tickets of the requests that `is_concerned` selects, in ascending order.
