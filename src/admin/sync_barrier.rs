@@ -63,8 +63,13 @@ impl SyncBarrier {
             && statuses().all(|(_, status)| status.unheard == 0 && status.sync.under_way == 0)
     }
 
-    /// Runs only the second stage, for a caller that has waited for the hints itself.
-    pub(crate) async fn have_owners_caught_up(&mut self, client: &Client) -> bool {
+    /// Runs only the second stage, for a caller that has waited for the hints itself. `layout` is the cluster's present one.
+    pub(crate) async fn have_owners_caught_up(&mut self, client: &Client, layout: &Layout) -> bool {
+        // A former owner has deleted its copy, so its empty context would pass the barrier.
+        let is_current = |known: Layout| known.version >= layout.version;
+        if !is_current(client.layout().0) && !client.refresh_layout().await.is_ok_and(|(known, _)| is_current(known)) {
+            return false;
+        }
         self.follow_layout(client);
         self.poll_owners(client).await
     }

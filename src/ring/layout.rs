@@ -104,6 +104,21 @@ impl Layout {
         }
     }
 
+    /// Takes only those addresses in which `after` differs from `before`.
+    pub(crate) fn take_moves(&mut self, before: &Self, after: &Self) {
+        for member in &mut self.members {
+            let Some((old, new)) = before.member(member.id).zip(after.member(member.id)) else { continue };
+            let Member { quic, resp, http, .. } = member;
+            for (own, old, new) in
+                [(quic, &old.quic, &new.quic), (resp, &old.resp, &new.resp), (http, &old.http, &new.http)]
+            {
+                if old != new {
+                    own.clone_from(new);
+                }
+            }
+        }
+    }
+
     /// Checks that a cluster can run with this layout. Call it on every layout read from a file or received from a
     /// node.
     pub fn validate(&self) -> Result<(), LayoutError> {

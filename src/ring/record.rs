@@ -397,7 +397,7 @@ impl Record {
         let mut next = Self { layout: layout.clone(), ..self.successor() };
         if let Some(Change { other, .. }) = &mut next.change {
             other.version += 1;
-            other.take_addresses(layout.members.iter().filter(|member| !self.layout.members.contains(member)));
+            other.take_moves(&self.layout, layout);
             other.validate().map_err(|error| CommandError::Invalid(error.to_string()))?;
         }
         Ok(next)
@@ -422,8 +422,11 @@ impl Record {
     fn after_abort(&self, version: u64, is_up: impl Fn(NodeId) -> bool) -> Result<Self, CommandError> {
         let mut next = self.successor();
         let change = next.change.as_mut().ok_or(CommandError::NothingToAbort)?;
-        if change.phase >= Phase::Switch || change.other.version != version {
+        if change.phase >= Phase::Switch {
             return Err(CommandError::TooLateToAbort);
+        }
+        if change.other.version != version {
+            return Err(CommandError::Stale { current: self.layout.version });
         }
         change.phase = Phase::Drain;
         let joining = change.other.members.iter().map(|one| one.id).filter(|node| self.layout.member(*node).is_none());
@@ -606,6 +609,20 @@ pub(crate) mod tests {
             let end = |records: Vec<Record>| records.last().map(|record| record.layout.hash());
             assert_eq!(end(later), end(steps(record)));
         }
+    }
+
+    #[test]
+    fn a_new_address_keeps_the_other_addresses_of_the_running_plan() {
+        let before = finalized(3, &["a", "b", "c"]);
+        let mut planned = Layout { replicas: 2, ..before.layout.successor() };
+        planned.members[0].quic = "planned:1".into();
+        let copy = before.after(&Command::Apply(planned), |_| true).expect("all are up");
+        let mut moved = copy.layout.successor();
+        moved.members[0].http = "moved:1".into();
+        let after = copy.after(&Command::Apply(moved), |_| true).expect("no data moves");
+        let Member { quic, http, .. } = &after.target().members[0];
+        assert_eq!([quic, http], ["planned:1", "moved:1"]);
+        assert_eq!(after.after(&Command::Abort { version: 2 }, |_| true), Err(CommandError::Stale { current: 2 }));
     }
 
     #[test]

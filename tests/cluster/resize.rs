@@ -130,6 +130,9 @@ fn policies_notifications_and_addresses_change_while_a_dead_member_stalls_an_abo
         cluster.kill(3).await;
         let notify = "CONFIG SET notify-keyspace-events Ex";
         assert_eq!(Resp::connect(&cluster.node(1).resp).await.line(notify).await, "+OK");
+        let moved = cluster.plan(&format!("set n3 --http 127.0.0.1:{}", free_ports(1))).await;
+        cluster.operate(&format!("layout apply {moved}")).await.expect(0);
+        told(&cluster.operate(&format!("layout apply {plan}")).await.expect(0).out, &["applied already"]);
         cluster.operate("layout abort --yes").await.expect(0);
         cluster.operate("policy add --prefix cart: --fallback one --wait-timeout 1s").await.fails(3, &["n3"]);
         let add_serial = "policy add --prefix lock: --serial";

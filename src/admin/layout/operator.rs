@@ -77,15 +77,31 @@ impl Operator {
         Err(ChangeError::CannotJoin { address: address.to_owned(), reason })
     }
 
+    /// Fetches the planned layout that the members store under `hash`.
+    async fn fetch_plan(&self, survey: &Survey, hash: PlanHash) -> Option<Layout> {
+        let replies = self.nodes.ask_members(survey, AdminRequest::Staged { hash: hash.0 }).await;
+        replies.into_iter().find_map(|reply| match reply {
+            AdminReply::Staged(layout) => layout.filter(|layout| PlanHash::of(survey.record.origin, layout) == hash),
+            _ => None,
+        })
+    }
+
+    /// Returns the layout of the plan `hash` if the cluster has it, or is changing to it.
+    pub(crate) async fn applied(&self, survey: &Survey, hash: PlanHash) -> Option<Layout> {
+        let (record, target) = (&survey.record, survey.record.target());
+        if let Some(found) = [target, &record.layout].into_iter().find(|it| PlanHash::of(record.origin, it) == hash) {
+            return Some(found.clone());
+        }
+        // New addresses have raised the version of the running plan, which changes the plan's hash.
+        record.change.as_ref()?;
+        let is_running = |plan: &Layout| plan.parent != plan.hash() && plan.hash() == target.hash();
+        self.fetch_plan(survey, hash).await.filter(|plan| is_running(plan) && plan.version < target.version)
+    }
+
     /// Fetches the planned layout that the members store under `hash`. Fails unless it was built on the current layout.
     pub(crate) async fn staged(&self, survey: &Survey, hash: PlanHash) -> Result<Layout, ChangeError> {
         let record = &survey.record;
-        let replies = self.nodes.ask_members(survey, AdminRequest::Staged { hash: hash.0 }).await;
-        let found = replies.into_iter().find_map(|reply| match reply {
-            AdminReply::Staged(layout) => layout.filter(|layout| PlanHash::of(record.origin, layout) == hash),
-            _ => None,
-        });
-        let layout = found.ok_or(ChangeError::UnknownPlan(hash))?;
+        let layout = self.fetch_plan(survey, hash).await.ok_or(ChangeError::UnknownPlan(hash))?;
         survey.check_ready_for(&layout)?;
         if (layout.version, layout.parent) != (record.layout.version + 1, record.layout.hash()) {
             return Err(CommandError::Stale { current: record.layout.version }.into());
@@ -257,21 +273,23 @@ impl Operator {
         &mut self,
         layout: &Layout,
         longest: Option<Duration>,
-        watch: impl FnMut(&Survey, &ChangeProgress),
+        mut watch: impl FnMut(&Survey, &ChangeProgress),
     ) -> Result<Survey, ChangeError> {
+        let mut has_switched = false;
+        let watch = |survey: &Survey, progress: &ChangeProgress| {
+            has_switched |= builds_on(&survey.record.layout, layout);
+            watch(survey, progress);
+        };
         let survey = self.until_stable(longest, watch).await?;
         let stable = &survey.record.layout;
-        if has_reached(stable, layout) { Ok(survey) } else { Err(ChangeError::Aborted(stable.version)) }
+        if has_switched || builds_on(stable, layout) { Ok(survey) } else { Err(ChangeError::Aborted(stable.version)) }
     }
 }
 
-/// Returns true if a cluster that is stable at `stable` has applied `planned`, or has completed a later change. New addresses
-/// raise the version too, even if the change beside them is aborted.
-fn has_reached(stable: &Layout, planned: &Layout) -> bool {
-    match stable.hash() {
-        hash if hash == planned.hash() => stable.version >= planned.version,
-        hash => stable.version > planned.version && hash != planned.parent,
-    }
+/// Returns true if `serving` places the data as `planned` does, or directly follows such a layout. A higher version proves
+/// nothing, because new addresses and evictions raise it beside an aborted change too.
+fn builds_on(serving: &Layout, planned: &Layout) -> bool {
+    serving.version >= planned.version && [serving.hash(), serving.parent].contains(&planned.hash())
 }
 
 /// Returns true if a refused command changed nothing and may succeed at another member or on a later attempt.
@@ -290,7 +308,8 @@ mod tests {
         let old = layout(3, &["a", "b", "c"]);
         let planned = Layout { replicas: 2, ..old.successor() };
         let later = Layout { replicas: 1, ..planned.successor() };
-        assert!([&planned, &planned.successor(), &later].iter().all(|stable| has_reached(stable, &planned)));
-        assert!([&old, &old.successor().successor()].iter().all(|stable| !has_reached(stable, &planned)));
+        assert!([&planned, &planned.successor(), &later].iter().all(|serving| builds_on(serving, &planned)));
+        let (moved, evicted) = (old.successor(), Layout { replicas: 1, ..old.successor().successor() });
+        assert!([&old, &moved, &moved.successor(), &evicted].iter().all(|serving| !builds_on(serving, &planned)));
     }
 }

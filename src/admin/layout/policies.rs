@@ -37,13 +37,15 @@ impl Operator {
         let (began, mut delivered) = (entropy::instant(), Vec::new());
         let mut barrier = SyncBarrier::new(client.layout().0);
         loop {
-            let mut obstacles = match self.survey().await {
-                Ok(survey) => self.obstacles(&survey, command, &mut delivered).await,
+            let latest = self.survey().await;
+            let mut obstacles = match &latest {
+                Ok(latest) => self.obstacles(latest, command, &mut delivered).await,
                 Err(_) => vec!["no member answers".to_owned()],
             };
-            if obstacles.is_empty()
+            if let Ok(latest) = latest
+                && obstacles.is_empty()
                 && makes_serial(&survey.record, command)
-                && !barrier.have_owners_caught_up(client).await
+                && !barrier.have_owners_caught_up(client, &latest.record.layout).await
             {
                 obstacles.push("earlier writes have not reached all their owners; see `tidewater status`".to_owned());
             }

@@ -133,11 +133,9 @@ impl Session {
     }
 
     async fn apply(&mut self, survey: &Survey, hash: PlanHash, step: &StepArgs) -> Result<(), Failure> {
-        let record = &survey.record;
-        let is_planned = |layout: &&Layout| PlanHash::of(record.origin, layout) == hash;
-        if let Some(target) = [record.target(), &record.layout].into_iter().find(is_planned) {
+        if let Some(target) = self.operator.applied(survey, hash).await {
             self.note(&format!("Plan {hash} has been applied already."))?;
-            return self.follow(Some(target), &step.wait).await;
+            return self.follow(Some(&target), &step.wait).await;
         }
         let plan = self.operator.plan(survey, self.operator.staged(survey, hash).await?).await?;
         Operator::check(survey, &plan)?;

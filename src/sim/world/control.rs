@@ -315,12 +315,15 @@ impl World {
         self.placement().epoch() <= 1 || self.placement().settled() == 0 && !self.placement().is_changing()
     }
 
-    /// Returns the lowest replica count (owners per partition) among the layouts `version - 1` to `version + 1`.
+    /// Returns the lowest replica count (owners per partition) among the layout `version` and those of the changes to and from it.
     pub(crate) fn fewest_owners_around(&self, version: u64) -> u8 {
         let records = self.moves.iter().flat_map(|moves| moves.epochs.values()).map(|decided| &decided.record);
-        let layouts = records.flat_map(|record| [&record.layout, record.target()]);
-        let near = layouts.filter(|layout| layout.version.abs_diff(version) <= 1);
-        near.map(|layout| layout.replicas.min(layout.members.len() as u8)).min().unwrap_or(self.plan.replicas)
+        let layouts = records.flat_map(|record| {
+            // New addresses raise both versions of a change, which can then be further apart than one.
+            let other = record.change.as_ref().map(|change| &change.other).filter(|_| record.layout.version == version);
+            [&record.layout, record.target()].into_iter().filter(|it| it.version.abs_diff(version) <= 1).chain(other)
+        });
+        layouts.map(|layout| layout.replicas.min(layout.members.len() as u8)).min().unwrap_or(self.plan.replicas)
     }
 
     /// Returns the placement (the owners of each partition) of the latest agreed layout, ignoring which nodes are up.
