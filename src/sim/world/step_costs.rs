@@ -104,10 +104,9 @@ impl StepSize {
 
     /// Adds the rows that the lane's waiting requests list. A `ZADD` reads first, so it writes its members in the step of a reply.
     pub fn with_requests_of(self, lane: &mut Lane) -> Self {
-        let is_one_row =
-            |op: &Command| matches!(op, Command::Set { .. } | Command::Append { .. } | Command::SiblingsPut { .. });
+        let is_string = |op: &Command| matches!(op, Command::Set { .. } | Command::Append { .. });
         let bytes: usize =
-            lane.shard.waiting_operations().filter(|op| !is_one_row(op)).map(Command::payload_bytes).sum();
+            lane.shard.waiting_operations().filter(|op| !is_string(op)).map(Command::payload_bytes).sum();
         Self { listed: self.listed + bytes / LISTED_ROW_BYTES, ..self }
     }
 }
