@@ -74,7 +74,7 @@ exemptions! {
     SurvivingTotal = "surviving_total", Manual("data-types.md", "Expiry");
     /// A rate limiter's key never expires.
     LimiterWithoutTtl = "limiter_without_ttl", Unavoidable("a client that misses the reply 1, or whose EXPIRE fails, sets no TTL");
-    /// A rate limiter's key never expires, because an addition followed the expiry while the `EXPIRE` was still in flight.
+    /// A rate limiter's key never expires, because an addition followed the expiry while the `EXPIRE` was in flight or across a network partition.
     SurvivorWithoutTtl = "survivor_without_ttl", Manual("data-types.md", "Expiry");
     /// A set stays beside one of two concurrent strings.
     SeveralTypes = "several_types", Manual("data-types.md", "Keys with several types");

@@ -294,15 +294,16 @@ pub(crate) fn hints_deleted(world: &World, at: usize, batch: &Batch) -> Result<(
     Ok(())
 }
 
-/// Checks a message that node `at` is sending (rule 8). The node must not let garbage collection proceed while it has a
-/// copy of a partition that it no longer owns. If it became the first owner after an increment began, it must not add
-/// that increment to its running total, because the previous first owner may have counted it.
-pub(crate) fn sent(world: &World, at: usize, PeerMessage { partition, body }: &PeerMessage) -> Result<(), String> {
+/// Checks a message that node `at` has produced in `epoch`, and is sending (rule 8). The node must not let garbage collection
+/// proceed while it has a copy of a partition that it no longer owns. If it became the first owner after an increment began, it
+/// must not add that increment to its running total, because the previous first owner may have counted it.
+pub(crate) fn sent(world: &World, (at, epoch): (usize, u64), message: &PeerMessage) -> Result<(), String> {
     let Some(moves) = &world.moves else { return Ok(()) };
-    let me = world.nodes[at].id;
+    let (me, PeerMessage { partition, body }) = (world.nodes[at].id, message);
     match body {
+        // A promise waits for an fsync, during which a node that has lost its record can get the current one.
         Body::Answered { answer: Answer::Floor(Some(_)), .. }
-            if !world.view_of_shard(at, *partition).is_holder(*partition, me)
+            if !world.view_in(at, Some(epoch)).is_holder(*partition, me)
                 && !floors::read(world, at, |disk| rows_on(disk, *partition)).is_empty() =>
         {
             Err(format!("node {at} promises a GC watermark while it has an old copy of {partition:?}"))

@@ -62,7 +62,6 @@ fn misses_its_increment(world: &World, call: &Call, calls: &[&Call]) -> bool {
     let of_client = calls.iter().filter(|start| start.client == call.client && start.ended_us <= call.begun_us);
     let starts = of_client.filter(|start| start.reply == Some(Reply::Integer(1)));
     let Some(start) = starts.max_by_key(|start| start.ended_us) else { return false };
-    let Some((own, theirs)) = call.receipt.as_ref().zip(start.receipt.as_ref()) else { return false };
     let generations = |call: &Call| {
         let changes = world.ghost.ledger.changes_of(call.op_id()).filter(|it| it.log.puts && !is_marker(&it.log));
         Vec::from_iter(changes.filter(|it| it.log.key == call.request.key).filter_map(|it| generation_of(world, it)))
@@ -70,18 +69,25 @@ fn misses_its_increment(world: &World, call: &Call, calls: &[&Call]) -> bool {
     let is_elsewhere = || generations(call).iter().all(|generation| !generations(start).contains(generation));
     matches!(call.op(), Op::SetDeadline { .. })
         && (call.reply == Some(Reply::Bool(false)) || is_elsewhere())
-        && (own.is_degraded() || theirs.is_degraded())
-        && own.acks.iter().all(|ack| theirs.acks.iter().all(|other| other.node != ack.node))
+        && are_on_two_sides(call, start)
 }
 
-/// Returns true if `call` has added to a generation after its expiry, by the coordinator's clock, while another node was
-/// still replicating that expiry. No owner need have known the TTL, and the expiry must spare the addition.
+/// Returns true if the quorums of two calls share no node.
+fn are_on_two_sides(one: &Call, other: &Call) -> bool {
+    let Some((one, other)) = one.receipt.as_ref().zip(other.receipt.as_ref()) else { return false };
+    (one.is_degraded() || other.is_degraded())
+        && one.acks.iter().all(|ack| other.acks.iter().all(|it| it.node != ack.node))
+}
+
+/// Returns true if `call` has added to a generation after its expiry, by the coordinator's clock, while another node was still
+/// replicating that expiry, or had stored it across a network partition. No owner that `call` reached need have known the TTL, and
+/// the expiry must spare the addition.
 fn overtakes_expiry(world: &World, call: &Call, calls: &[&Call]) -> bool {
     let ledger = &world.ghost.ledger;
     let is_ttl = |call: &Call| matches!(call.op(), Op::SetDeadline { .. });
     let Some(added) = ledger.changes_of(call.op_id()).rfind(|it| it.log.puts && !is_ttl(call)) else { return false };
-    let in_flight = calls.iter().filter(|ttl| is_ttl(ttl) && ttl.ended_us >= added.at_us);
-    in_flight.flat_map(|ttl| ledger.changes_of(ttl.op_id())).any(|expiry| {
+    let unseen = calls.iter().filter(|ttl| is_ttl(ttl) && (ttl.ended_us >= added.at_us || are_on_two_sides(ttl, call)));
+    unseen.flat_map(|ttl| ledger.changes_of(ttl.op_id())).any(|expiry| {
         expiry.node != added.node
             && generation_of(world, expiry) == generation_of(world, added)
             && ledger.stamp(expiry).hlc.wall_ms() < added.wall_ms

@@ -301,7 +301,11 @@ impl World {
 
     /// Returns the placement (the owners of each partition) that the shard of node `at` for `partition` currently uses.
     pub(crate) fn view_of_shard(&self, at: usize, partition: Partition) -> &View {
-        let epoch = self.nodes[at].shard(partition).map(|shard| shard.epoch());
+        self.view_in(at, self.nodes[at].shard(partition).map(|shard| shard.epoch()))
+    }
+
+    /// Returns the placement that node `at` uses in `epoch`.
+    pub(crate) fn view_in(&self, at: usize, epoch: Option<u64>) -> &View {
         self.moves.as_ref().zip(epoch).map_or(&self.nodes[at].placement, |(moves, epoch)| &moves.epochs[&epoch].view)
     }
 

@@ -217,9 +217,9 @@ impl World {
     pub(super) fn check_sent(&mut self, (from, to): (usize, usize), epoch: u64, message: &Message) {
         self.note_context(from, message);
         match message {
-            Message::Data { message, .. } => self.check_sent_data(from, message),
+            Message::Data { message, .. } => self.check_sent_data(from, epoch, message),
             Message::Level(_) => {
-                message.singles().iter().for_each(|single| self.check_sent_data(from, single));
+                message.singles().iter().for_each(|single| self.check_sent_data(from, epoch, single));
                 if let Some(body) = message.serial() {
                     self.check_votes(|votes, world| votes.sent(world, (from, to), epoch, message.partition(), body));
                 }
@@ -236,7 +236,7 @@ impl World {
     }
 
     /// Also records the start of each GC round.
-    fn check_sent_data(&mut self, from: usize, message: &PeerMessage) {
+    fn check_sent_data(&mut self, from: usize, epoch: u64, message: &PeerMessage) {
         let PeerMessage { partition, body } = message;
         if let Body::Ask { number, .. } = body
             && self.nodes[from].shard(*partition).is_some_and(|shard| shard.is_gc_round(*partition, *number))
@@ -254,7 +254,7 @@ impl World {
         if let (Body::Replicate { delta, role: Role::OwnerOfHint, .. }, Some(moves)) = (body, &mut self.moves) {
             moves.hints_sent.extend(delta.mutations.last().map(|mutation| (from, *partition, mutation.dot)));
         }
-        if let Err(message) = layouts::sent(self, from, message) {
+        if let Err(message) = layouts::sent(self, (from, epoch), message) {
             self.violate("layouts", message);
         }
         let process = self.nodes[from].process;
