@@ -234,8 +234,8 @@ impl Shard {
         self.replica.clock.advance_to(wall_us);
     }
 
-    /// Returns the operations of the requests that this shard coordinates.
-    pub(crate) fn waiting_operations(&mut self) -> impl Iterator<Item = &Op> {
+    /// Returns the operations of the requests that this shard coordinates, and whether each is a repeated removal.
+    pub(crate) fn waiting_operations(&mut self) -> impl Iterator<Item = (&Op, bool)> {
         self.coordinator.requests().operations()
     }
 

@@ -125,9 +125,10 @@ impl World {
 
     fn adopt_snapshots(&mut self, at: usize, lane: usize) -> Option<()> {
         let before = self.knowledge(at);
-        let prepared = self.prepare(at, lane, (Facts::default(), StepSize::of(&[])), |core, now, (_, overlay), out| {
-            core.shard.finish_installation(now, overlay, out)
-        });
+        let prepared =
+            self.prepare(at, lane, (Facts::default(), StepSize::of_installation()), |core, now, (_, overlay), out| {
+                core.shard.finish_installation(now, overlay, out)
+            });
         let prepared = prepared.map_err(|error| self.fail(at, &error)).ok()?;
         self.commit(at, lane, prepared, false)?;
         let after = self.knowledge(at);

@@ -22,6 +22,9 @@ const EMPTIED_EVERY_US: u64 = 50_000;
 /// A step may write this many rows for each of its inputs, besides those that its inputs, requests or replies list.
 const WRITTEN_MAX: usize = 2 * STEP_ROWS;
 const READ_MAX: u64 = 4 * PAGE_PLACES as u64;
+/// Two kinds of step have a larger budget, which "Long removals" in `docs/design/storage.md` explains.
+const REPEATED_REMOVAL_MAX: usize = 100_000;
+const FIRST_REPLAYED_MAX: usize = 8_192;
 /// An input or a reply has at least this many bytes for each row that it lists.
 const LISTED_ROW_BYTES: usize = 2;
 /// The commands of a run may wait for one block in this many that they read from the disk, and for a few in any case.
@@ -102,12 +105,19 @@ impl StepSize {
         Self { inputs: inputs.len(), listed: inputs.iter().map(bytes).sum::<usize>() / LISTED_ROW_BYTES }
     }
 
+    /// Returns the size of the step that ends the installation of snapshots, and applies the node's own saved writes.
+    pub fn of_installation() -> Self {
+        Self { inputs: 0, listed: FIRST_REPLAYED_MAX }
+    }
+
     /// Adds the rows that the lane's waiting requests list. A `ZADD` reads first, so it writes its members in the step of a reply.
     pub fn with_requests_of(self, lane: &mut Lane) -> Self {
-        let is_string = |op: &Command| matches!(op, Command::Set { .. } | Command::Append { .. });
-        let bytes: usize =
-            lane.shard.waiting_operations().filter(|op| !is_string(op)).map(Command::payload_bytes).sum();
-        Self { listed: self.listed + bytes / LISTED_ROW_BYTES, ..self }
+        let rows = |(op, is_repeated_removal): (&Command, bool)| match op {
+            _ if is_repeated_removal => REPEATED_REMOVAL_MAX,
+            Command::Set { .. } | Command::Append { .. } => 0,
+            _ => op.payload_bytes() / LISTED_ROW_BYTES,
+        };
+        Self { listed: self.listed + lane.shard.waiting_operations().map(rows).sum::<usize>(), ..self }
     }
 }
 

@@ -50,6 +50,10 @@ impl InFlightRequest {
             && cx.options.planted != InjectedBug::RemovalsUnsplit;
         applies.then(|| STEP_ROWS.min(cx.options.entries_max))
     }
+
+    pub(in crate::node::coordinator) fn is_repeated_removal(&self) -> bool {
+        self.decoded.step_role() == Some(StepRole::Whole) && !self.request.fresh
+    }
 }
 
 /// Returns the rows that a request reads next. If the operation needs a walk, first starts it in `paging`. `owner` is `None`

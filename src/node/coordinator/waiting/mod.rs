@@ -142,8 +142,9 @@ impl Requests {
         self.parked.values().map(|running| &**running)
     }
 
-    pub(crate) fn operations(&self) -> impl Iterator<Item = &Op> {
-        self.iter().map(|running| &running.request.op)
+    /// Returns the operation of each request, and whether it is a repeated removal, which has no budget of a step.
+    pub(crate) fn operations(&self) -> impl Iterator<Item = (&Op, bool)> {
+        self.iter().map(|running| (&running.request.op, running.is_repeated_removal()))
     }
 
     /// Returns the tickets of the requests that `is_concerned` selects, in ascending order.
