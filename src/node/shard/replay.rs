@@ -49,8 +49,8 @@ impl Shard {
             }
     }
 
-    /// Returns the monotonic time at which [`Shard::continue_replay`] should next be called.
-    pub(super) fn replay_due_us(&self) -> u64 {
+    /// Returns the monotonic time at which a replay continues, or `u64::MAX` if none is running.
+    pub(crate) fn replay_due_us(&self) -> u64 {
         if self.replica.has_replays() { self.background.repair.snapshots.replay_at_us } else { u64::MAX }
     }
 

@@ -142,7 +142,7 @@ impl World {
         let disk = CachedDisk { disk: &node.disk, cache: &node.cold.cache };
         let store = held.log.view(&disk);
         let (core, mut overlay) = (&mut held.core, Overlay::new(&store as &dyn Storage));
-        let (epoch_before, size) = (core.shard.epoch(), size.with_requests_of(core));
+        let (epoch_before, size) = (core.shard.epoch(), size.with_backlog_of(core));
         let mut out = Effects::new(epoch_before);
         run(core, now, (Loader(is_cold.then_some(&disk)), &mut overlay), &mut out)?;
         core.end(&mut overlay, &mut out);

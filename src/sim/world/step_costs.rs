@@ -24,7 +24,7 @@ const WRITTEN_MAX: usize = 2 * STEP_ROWS;
 const READ_MAX: u64 = 4 * PAGE_PLACES as u64;
 /// Two kinds of step have a larger budget, which "Long removals" in `docs/design/storage.md` explains.
 const REPEATED_REMOVAL_MAX: usize = 100_000;
-const FIRST_REPLAYED_MAX: usize = 8_192;
+const REPLAYED_MAX: usize = 8_192;
 /// An input or a reply has at least this many bytes for each row that it lists.
 const LISTED_ROW_BYTES: usize = 2;
 /// The commands of a run may wait for one block in this many that they read from the disk, and for a few in any case.
@@ -107,17 +107,19 @@ impl StepSize {
 
     /// Returns the size of the step that ends the installation of snapshots, and applies the node's own saved writes.
     pub fn of_installation() -> Self {
-        Self { inputs: 0, listed: FIRST_REPLAYED_MAX }
+        Self { inputs: 0, listed: REPLAYED_MAX }
     }
 
     /// Adds the rows that the lane's waiting requests list. A `ZADD` reads first, so it writes its members in the step of a reply.
-    pub fn with_requests_of(self, lane: &mut Lane) -> Self {
+    /// Also adds a page of the writes that the lane replays, which cannot divide a large write.
+    pub fn with_backlog_of(self, lane: &mut Lane) -> Self {
         let rows = |(op, is_repeated_removal): (&Command, bool)| match op {
             _ if is_repeated_removal => REPEATED_REMOVAL_MAX,
             Command::Set { .. } | Command::Append { .. } => 0,
             _ => op.payload_bytes() / LISTED_ROW_BYTES,
         };
-        Self { listed: self.listed + lane.shard.waiting_operations().map(rows).sum::<usize>(), ..self }
+        let replayed = if lane.shard.replay_due_us() == u64::MAX { 0 } else { REPLAYED_MAX };
+        Self { listed: self.listed + replayed + lane.shard.waiting_operations().map(rows).sum::<usize>(), ..self }
     }
 }
 
