@@ -45,6 +45,7 @@ jobs:
           - test-openapi
           - test-monitoring
           - test-backup
+          - test-operations
           - fuzz
           - sim-soak
     env:

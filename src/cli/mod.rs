@@ -153,11 +153,11 @@ fn wait(verb: impl Future<Output = Result<ExitCode, CliError>>) -> Result<ExitCo
 /// Runs a subcommand on a new [`runtime`], and then waits up to `shutdown_timeout` for blocking threads. The future is boxed, so
 /// that all subcommands share one copy of Tokio's code.
 #[inline(never)]
-fn block_on(
+fn block_on<T>(
     threads: u16,
     shutdown_timeout: Duration,
-    verb: LocalBoxFuture<'_, Result<ExitCode, CliError>>,
-) -> Result<ExitCode, CliError> {
+    verb: LocalBoxFuture<'_, Result<T, CliError>>,
+) -> Result<T, CliError> {
     let runtime = runtime(threads)?;
     let result = runtime.block_on(verb);
     runtime.shutdown_timeout(shutdown_timeout);

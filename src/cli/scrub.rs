@@ -14,6 +14,7 @@ use crate::admin::ClusterStatus;
 use crate::admin::progress::Progress;
 use crate::data::consistency::Consistency;
 use crate::net::entropy;
+use crate::wire::counters::PARTITIONS_REPAIRED;
 use crate::wire::status::NodeStatus;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -25,14 +26,14 @@ pub async fn run(args: ScrubArgs) -> Result<ExitCode, CliError> {
 /// Like [`run`], with the seeds as given.
 pub(super) async fn run_as_given(args: ScrubArgs) -> Result<ExitCode, CliError> {
     let client = connect::to_seeds(&args.connect, Consistency::default()).await?;
-    let until = entropy::instant() + args.wait;
+    let (began, until) = (entropy::instant(), entropy::instant() + args.wait);
     let (layout, _) = client.layout();
     let json_wanted = args.connect.output == Output::Json;
     let progress = Progress::new("comparing", "partitions", None, json_wanted);
     // The latest reason why each member's rows cannot be compared. The first is shown at once, because a scrub can take hours.
     let mut obstacles: BTreeMap<String, String> = BTreeMap::new();
     let mut note = |name: &str, status: &Result<NodeStatus, String>| {
-        let Some(line) = obstacle(name, status) else { return };
+        let Some(line) = obstacle(name, status, began.elapsed()) else { return };
         if obstacles.insert(name.to_owned(), line.clone()).is_none() {
             progress.say(&line);
         }
@@ -89,9 +90,20 @@ pub(super) async fn run_as_given(args: ScrubArgs) -> Result<ExitCode, CliError> 
     Ok(exit_code(is_clean))
 }
 
-/// Returns the reason why the rows of the member `name` cannot be compared, if there is one.
-fn obstacle(name: &str, status: &Result<NodeStatus, String>) -> Option<String> {
+/// Returns the reason why the rows of the member `name` cannot be compared, if there is one. The scrub began `since` ago.
+fn obstacle(name: &str, status: &Result<NodeStatus, String>, since: Duration) -> Option<String> {
     match status {
+        Ok(status) if status.fenced.is_none() && u128::from(status.uptime_ms) < since.as_millis() => {
+            Some(match status.counters.get(PARTITIONS_REPAIRED).copied().unwrap_or(0) {
+                0 => format!("{name} has restarted during the scrub; scrub again"),
+                count => {
+                    let partitions = render::counted(count, "partition");
+                    format!(
+                        "{name} has found damaged data, and copies {partitions} from the others; scrub again afterwards"
+                    )
+                }
+            })
+        }
         Ok(status) => {
             status.fenced.as_ref().map(|cause| format!("{name} serves no data, so its partitions are skipped: {cause}"))
         }

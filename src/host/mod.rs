@@ -43,6 +43,7 @@ pub mod paged_delete;
 pub mod peers;
 pub mod quic_dispatch;
 mod released;
+mod repair;
 pub mod reply;
 pub mod request_metrics;
 pub(crate) mod resources;
@@ -127,6 +128,7 @@ use launcher::{Embedded, Launcher};
 use options::{HostSettings, NodeConfig, TlsConfig};
 use peers::{Peers, PeersOptions};
 use quic_dispatch::QuicDispatcher;
+use repair::Repair;
 use scheduler::Scheduler;
 use shared::{DiskUsage, LaneShared, TrafficCounts};
 use stall_detector::StallDetector;
@@ -175,6 +177,7 @@ pub struct Host {
     backups: Backups,
     users: RunningUsersTask,
     disk_monitor: DiskMonitor,
+    repair: Repair,
 }
 
 impl Host {
@@ -207,8 +210,13 @@ impl Host {
             Wiped::All => tracing::warn!("the store has been wiped by an injected fault"),
             Wiped::Refused => tracing::warn!("ignoring a pending wipe because fault injection is not allowed"),
         }
-        let (folder, start) = open_folder(config)?;
-        let last_stop = incarnation::last_stop(&start, clock::wall_ms());
+        let (folder, mut start) = open_folder(config)?;
+        let mut last_stop = incarnation::last_stop(&start, clock::wall_ms());
+        let repair = repair::run(config, &folder.store_path(), &identity).await;
+        if repair != Repair::Needless {
+            // The store may no longer show which dots the previous incarnation has used.
+            (start.clean, last_stop) = (None, last_stop.after_repair());
+        }
         tracing::info!(node = config.name, first = start.first, "starting");
         let resources = resources::of(config);
         resources.excesses().for_each(|excess| tracing::warn!("this node {}. {}", excess.problem, excess.advice));
@@ -279,6 +287,9 @@ impl Host {
         let peer_count = state.record.active().filter(|member| member.id != me).count();
         let (timekeeper, mut settled) = Timekeeper::start(Clocks::new(peer_count + 1, config.clock_ahead_max_ms));
         let (port, control_inputs) = ControlPort::new(config, &state, lane_count.into());
+        if let Repair::Done { partitions } = repair {
+            port.partitions_repaired.store(partitions, Ordering::Relaxed);
+        }
         let view = Arc::new(port.snapshot().view.with_up(me, true));
         let lane_map = LaneMap::of(&view, me, lane_count);
         let telemetry = Telemetry::start(&settings.telemetry, &config.cluster, &config.name, view.clone(), resources)
@@ -324,7 +335,7 @@ impl Host {
         let folder = Arc::new(folder);
         let is_new_cluster = settings.is_new_cluster && start.first;
         let may_found = is_founder && state.record.epoch == 0 && state.record.is_active(me);
-        let age = StoreAge { is_first_start: start.first, is_founder, was_superseded, is_new_cluster };
+        let age = StoreAge { id: store_id, is_first_start: start.first, is_founder, was_superseded, is_new_cluster };
         let mut successor_check =
             control::SuccessorCheck::start(handle.clone(), shared.clone(), store_id, successor).await;
         let mut control = ControlTasks::start(
@@ -375,7 +386,20 @@ impl Host {
             backups,
             users,
             disk_monitor,
+            repair,
         })
+    }
+
+    /// Returns when the store has stopped because of damage that another start may repair.
+    pub(crate) fn until_repairable(&self) -> impl Future<Output = ()> + use<> {
+        let (handle, repair) = (self.handle.clone(), self.repair);
+        async move {
+            match repair {
+                Repair::Impossible => std::future::pending().await,
+                Repair::Postponed => tokio::time::sleep(repair::RETRY_PAUSE).await,
+                Repair::Needless | Repair::Done { .. } => repair::until_damaged(&handle).await,
+            }
+        }
     }
 
     pub fn handle(&self) -> &Handle {
@@ -403,6 +427,7 @@ impl Host {
             backups,
             users,
             disk_monitor,
+            repair: _,
         } = self;
         drop(backups);
         departure::depart(&handle, &gossip, &shared.peers).await;
@@ -423,8 +448,10 @@ impl Host {
         endpoint.close(CloseCode::Shutdown, "the node is shutting down", 500).await;
         port_reports.abort();
         drop(port_reports.await);
-        let resumable = !shared.amnesia.load(Ordering::Relaxed) && shared.store.fenced().is_none();
-        shared.store.flush()?;
+        let has_kept_commits = shared.store.has_kept_its_commits();
+        let resumable =
+            !shared.amnesia.load(Ordering::Relaxed) && (has_kept_commits || shared.store.fenced().is_none());
+        if has_kept_commits { shared.store.inner().sync() } else { shared.store.flush() }?;
         drop(handle);
         // The store closes when its last reference is dropped. The clean-shutdown mark must not be written earlier.
         for _ in 0..200 {

@@ -8,6 +8,7 @@ use super::replica::{Overlay, Replica};
 use super::serial::Serial;
 use crate::data::clock::Now;
 use crate::data::id::Partition;
+use crate::ring::record::Phase;
 use crate::ring::view::View;
 use crate::wire::message::Ticket;
 
@@ -40,6 +41,21 @@ impl ShardContext<'_, '_> {
         self.serial.lacks_vote(partition)
             && self.view.is_owner(partition, self.options.me)
             && self.replica.loaded(partition).is_some_and(|state| state.novice)
+    }
+
+    /// Returns true if this node must get rid of its old copies, and of its hints for the circles that it has left: in the
+    /// last phase of a layout change, and before it returns from an absence.
+    pub fn is_handing_over(&self) -> bool {
+        match self.view.phase() {
+            Some(Phase::Release) => true,
+            Some(Phase::Switch | Phase::Drain) => false,
+            _ => self.view.is_absent(self.options.me),
+        }
+    }
+
+    /// Returns true if this node is leaving the cluster, or is outside the partition's circle.
+    pub fn has_left_circle(&self, partition: Partition) -> bool {
+        self.view.layout.member(self.options.me).is_none() || self.view.is_outside_circle(partition, self.options.me)
     }
 
     /// Returns true if this node still stores data of a partition that it does not own, not even as an old or new owner

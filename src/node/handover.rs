@@ -2,13 +2,13 @@
 //!
 //! Anti-entropy moves the rows. This file decides when the *holders* (a partition's old and new owners) have enough:
 //!
-//! - **Catch-up.** A new owner asks the other holders for their causal contexts, and waits until it has applied them
-//!   all.
+//! - **Catch-up.** A newcomer asks the other present holders for their causal contexts, and waits until it has applied
+//!   them all. The owners that stay do so only if the newcomers do not replace the leaving owners (`View::replacements`).
 //! - **Release.** A node with a copy of a partition that it does not hold offers its causal context to the holders. It
-//!   deletes the copy once each holder has fsynced all of it. This rule applies in every phase, and also without a
-//!   change.
+//!   deletes the copy once its replacements, or else all holders, have fsynced all of it. This rule applies in every
+//!   phase, and also without a change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::data::collect::CollectTree;
 use crate::data::context::Context;
@@ -16,12 +16,12 @@ use crate::data::id::{NodeId, OpId, Partition};
 use crate::node::context::ShardContext;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::repair::Repair;
-use crate::node::replica::{OPERATION_BYTES, operation_digests};
+use crate::node::replica::{OPERATION_BYTES, PartitionState, operation_digests};
 use crate::ring::capability::Capability;
 use crate::ring::record::Phase;
 use crate::storage::StoreError;
 use crate::wire::control::{HandoverBody, HandoverState};
-use crate::wire::message::{Body, Ticket};
+use crate::wire::message::{Body, Fence, Ticket};
 
 /// The interval at which a shard advances its part of a layout change, while it has work left.
 const STEP_US: u64 = 20_000;
@@ -36,7 +36,7 @@ const ASK_AGAIN_US: u64 = 200_000;
 const QUESTIONS_MAX: usize = 16;
 
 /// One shard's progress in the current phase of a layout change.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Progress {
     pub epoch: u64,
     /// True if the shard has finished its work for the current phase of the layout change.
@@ -47,6 +47,27 @@ pub(crate) struct Progress {
     pub partitions_left: u32,
     /// The number of partitions that this node no longer owns and whose data the shard has not deleted yet.
     pub copies_left: u32,
+    /// True if the phase waits for writes that the shard cannot store, because the disk is full.
+    pub lacks_room: bool,
+    /// The stores of members that are down and fenced, or to whose fencing the shard consents.
+    pub fences: Vec<Fence>,
+}
+
+impl Progress {
+    /// Returns the progress of a node in `epoch`, from that of its lanes. A lane that is in another epoch is not done.
+    pub(crate) fn of_node(epoch: u64, lanes: impl Iterator<Item = Self>) -> Self {
+        let lanes = lanes.map(|lane| if lane.epoch == epoch { lane } else { Self::default() });
+        let sum = lanes.reduce(|mut sum, lane| {
+            sum.is_done &= lane.is_done;
+            sum.partitions += lane.partitions;
+            sum.partitions_left += lane.partitions_left;
+            sum.copies_left += lane.copies_left;
+            sum.lacks_room |= lane.lacks_room;
+            sum.fences.retain(|fence| lane.fences.contains(fence));
+            sum
+        });
+        Self { epoch, ..sum.unwrap_or_default() }
+    }
 }
 
 /// One shard's unfinished work for the current phase of a layout change.
@@ -63,7 +84,10 @@ pub(super) struct Handover {
     /// The in-flight requests for a peer's state of a partition, each with its partition, its recipient and the time at
     /// which it expires.
     questions: BTreeMap<Ticket, (Partition, NodeId, u64)>,
+    /// The partitions of which a leaving owner has offered writes that this node's full disk could not take.
+    refused: BTreeSet<Partition>,
     is_done: bool,
+    lacks_room: bool,
     /// The monotonic time at which the shard next advances its layout-change work; `None` if there is no work.
     pub step_at_us: Option<u64>,
 }
@@ -80,14 +104,54 @@ struct Peer {
     target: Option<Context>,
 }
 
+/// Returns true if this node is absent, and its entry lists the partition.
+fn is_listed(cx: &ShardContext, partition: Partition) -> bool {
+    cx.view.absent_holders(partition).any(|node| node == cx.options.me)
+}
+
+fn is_owner_beside_absent(cx: &ShardContext, partition: Partition) -> bool {
+    let (view, me) = (cx.view, cx.options.me);
+    view.is_owner(partition, me) && view.owners(partition).any(|node| node != me && view.is_absent(node))
+}
+
+/// Returns true if this node must catch up on a partition before it counts as done: it is returning from an absence, or
+/// the newcomers would rely on it for writes that it has lost and that only an absent owner may still have.
+fn holds_phase_back(cx: &ShardContext, partition: Partition, state: &PartitionState) -> bool {
+    let is_source = cx.view.phase().is_some_and(|phase| phase < Phase::Switch) && is_owner_beside_absent(cx, partition);
+    let may_lack_writes = || state.novice || state.tail_lost || cx.serial.lacks_vote(partition);
+    is_listed(cx, partition) && cx.view.is_owner(partition, cx.options.me) && state.behind
+        || is_source && cx.view.is_moving(partition) && may_lack_writes()
+}
+
+/// Returns true if a majority of the partition's owners are not among those that have yet to confirm an old copy.
+fn has_majority(cx: &ShardContext, partition: Partition, waiting: &BTreeMap<NodeId, Peer>) -> bool {
+    let confirmed = cx.view.owners(partition).filter(|node| cx.view.is_active(*node) && !waiting.contains_key(node));
+    confirmed.count() > cx.view.owner_count() / 2
+}
+
+/// Returns true if an old copy may go although the holders `waiting` have not confirmed it. A majority suffices in an abort,
+/// because every acknowledged write has met its level among the old owners. It also suffices beside a fenced holder, and beside
+/// an absent one if this node leaves the cluster.
+fn may_delete(cx: &ShardContext, partition: Partition, waiting: &BTreeMap<NodeId, Peer>) -> bool {
+    let (view, me) = (cx.view, cx.options.me);
+    let is_dispensable = |node: &NodeId| {
+        view.is_aborting() && view.was_owner(partition, me)
+            || cx.fences.is_fenced(view, *node)
+            || view.is_absent(*node) && view.layout.member(me).is_none()
+    };
+    waiting.is_empty() || has_majority(cx, partition, waiting) && waiting.keys().all(is_dispensable)
+}
+
 impl Handover {
-    pub fn progress(&self, epoch: u64) -> Progress {
+    pub fn progress(&self, epoch: u64, fences: Vec<Fence>) -> Progress {
         Progress {
             epoch,
             is_done: self.is_done,
             partitions: self.incoming_total as u32,
             partitions_left: self.incoming.len() as u32,
             copies_left: self.outgoing.len() as u32,
+            lacks_room: self.lacks_room,
+            fences,
         }
     }
 
@@ -99,6 +163,11 @@ impl Handover {
         }
         for partition in cx.replica.share.partitions(cx.view.layout.partitions) {
             cx.replica.state(cx.overlay, partition)?;
+            // The other owners may have moved on without this node, which must not count until it has caught up with them.
+            if is_listed(cx, partition) && cx.options.planted != InjectedBug::ReturningMembersTrusted {
+                cx.replica.restart_bootstrap_of(partition);
+                cx.out.sync_if(true);
+            }
             let sources = self.catch_up_sources(cx, partition);
             self.incoming.extend(sources.map(|sources| (partition, sources)));
         }
@@ -111,16 +180,13 @@ impl Handover {
     /// layout change, or `None` if it need not catch up.
     fn catch_up_sources(&self, cx: &ShardContext, partition: Partition) -> Option<BTreeMap<NodeId, Peer>> {
         let (view, me, bug) = (cx.view, cx.options.me, cx.options.planted);
-        let new_owners = view.co_owners(partition);
         let is_newcomer = |node: NodeId| !view.is_owner(partition, node);
-        let has_newcomer = new_owners.iter().any(|node| is_newcomer(*node));
-        let is_moving = has_newcomer || new_owners.len() != view.owner_count();
+        let is_replaced = || view.replacements(partition).is_some() || bug == InjectedBug::StayersNeverCatchUp;
         let (sources, needs_operations) = match view.phase()? {
-            _ if !is_moving || !new_owners.contains(&me) => return None,
+            _ if !view.is_moving(partition) || !view.co_owners(partition).contains(&me) => return None,
             Phase::Copy if is_newcomer(me) => (view.owner_count(), false),
-            Phase::CatchUp if bug == InjectedBug::CatchUpSkipped => return None,
-            // An owner that stays may have missed a write too. It has most operation IDs from the writes themselves.
-            Phase::CatchUp => (usize::MAX, (is_newcomer(me) || !has_newcomer) && bug != InjectedBug::OperationsLeft),
+            Phase::CatchUp if bug == InjectedBug::CatchUpSkipped || !is_newcomer(me) && is_replaced() => return None,
+            Phase::CatchUp => (usize::MAX, bug != InjectedBug::OperationsLeft),
             _ => return None,
         };
         let source = |node| {
@@ -130,7 +196,7 @@ impl Handover {
         Some(
             view.holders(partition)
                 .take(sources)
-                .filter(|node| *node != me && view.is_active(*node))
+                .filter(|node| *node != me && view.is_present(*node))
                 .map(source)
                 .collect_tree(),
         )
@@ -155,9 +221,11 @@ impl Handover {
         let loaded = cx.replica.partitions_loaded().map(|(partition, _)| partition);
         for partition in loaded.filter(|partition| cx.has_old_copy(*partition)).collect::<Vec<_>>() {
             let waits = cx.options.planted != InjectedBug::CopiesDeletedEarly;
-            let holders = view.holders(partition).filter(|node| waits && view.is_active(*node));
-            let holders = || holders.map(|node| (node, Peer::default())).collect_tree();
-            self.outgoing.entry(partition).or_insert_with(holders);
+            self.outgoing.entry(partition).or_insert_with(|| {
+                let replacements = view.replacements(partition).filter(|_| view.was_owner(partition, me));
+                let holders = replacements.unwrap_or_else(|| view.holders(partition).collect()).into_iter();
+                holders.filter(|node| waits && view.is_active(*node)).map(|node| (node, Peer::default())).collect_tree()
+            });
             self.step_at_us.get_or_insert(cx.now.mono_us);
         }
     }
@@ -169,27 +237,45 @@ impl Handover {
         self.find_old_copies(cx);
         self.finish_catch_ups(cx);
         self.finish_releases(cx)?;
-        let is_done = !cx.replica.has_replays()
-            && self.incoming.is_empty()
+        self.refused.retain(|_| !cx.has_room);
+        let has_received = self.incoming.is_empty() && self.refused.is_empty() && cx.serial.has_moved_votes(cx.view);
+        self.lacks_room = !has_received && !cx.has_room;
+        self.is_done = has_received
+            && !cx.replica.has_replays()
             && self.has_finished_phase(cx, has_older)
-            && cx.serial.has_moved_votes(cx.view);
-        self.is_done = is_done;
-        self.step_at_us = (!is_done || !self.outgoing.is_empty()).then_some(cx.now.mono_us + STEP_US);
+            && !cx.replica.partitions_loaded().any(|(partition, state)| holds_phase_back(cx, partition, state));
+        self.step_at_us = (!self.is_done || !self.outgoing.is_empty()).then_some(cx.now.mono_us + STEP_US);
         self.ask_holders(cx, repair)
     }
 
+    /// Notes a leaving owner's request to confirm its copy, which a full disk may keep this node from doing.
+    pub fn note_offer(&mut self, cx: &mut ShardContext, repair: &Repair, from: NodeId, partition: Partition) {
+        let offered = repair.anti_entropy.seen_by(from, partition).zip(cx.replica.loaded(partition));
+        if !cx.has_room && cx.view.phase().is_some() && offered.is_some_and(|(theirs, own)| !own.seen.covers(theirs)) {
+            self.refused.insert(partition);
+            self.step_at_us.get_or_insert(cx.now.mono_us);
+        }
+    }
+
     /// Returns true if all requests and scans that started before the current phase of the layout change have ended. In
-    /// the last phase, this node must also have handed over its old copies, and its hints for the circles that it has left.
+    /// the last phase, and before it returns from an absence, this node must also have handed over its old copies, and its
+    /// hints for the circles that it has left.
     fn has_finished_phase(&self, cx: &ShardContext, has_older: bool) -> bool {
-        let bug = cx.options.planted;
+        let (view, bug) = (cx.view, cx.options.planted);
+        // A copy that a majority has confirmed stays for the other owners, but delays nothing.
+        let is_skipped = |node| view.is_absent(node) || view.phase().is_none() && !view.is_up(node);
+        let is_kept =
+            |partition, waiting| has_majority(cx, partition, waiting) && waiting.keys().copied().all(is_skipped);
         // A copy or hint without a live holder has no recipient until a later change removes the evicted members.
-        let has_copies = self.outgoing.keys().any(|partition| self.has_live_holder(cx, *partition));
-        let is_departing = cx.view.layout.member(cx.options.me).is_none();
-        let has_left = |partition| is_departing || cx.view.is_outside_circle(partition, cx.options.me);
+        let has_copies =
+            self.outgoing.iter().any(|(at, waiting)| self.has_live_holder(cx, *at) && !is_kept(*at, waiting));
         let must_give_up_hints = bug != InjectedBug::DepartingKeepsHints
-            && cx.hints.owed().any(|(_, partition)| has_left(partition) && self.has_live_holder(cx, partition));
+            && cx
+                .hints
+                .owed()
+                .any(|(_, partition)| cx.has_left_circle(partition) && self.has_live_holder(cx, partition));
         (!has_older || bug == InjectedBug::BarrierIgnoresRequests)
-            && (cx.view.phase() != Some(Phase::Release) || !has_copies && !must_give_up_hints)
+            && (!cx.is_handing_over() || !has_copies && !must_give_up_hints)
     }
 
     fn finish_catch_ups(&mut self, cx: &mut ShardContext) {
@@ -202,8 +288,9 @@ impl Handover {
             let is_complete =
                 !state.unsure && sources.values().all(|source| source.operations_from.is_none() && is_covered(source));
             if is_complete && is_final {
-                let awaits_vote = cx.bootstrap_awaits_vote(*partition);
-                cx.replica.mark_in_sync(*partition, !awaits_vote);
+                // An old owner may have lost a write that only an absent one still has.
+                let is_unsure = cx.bootstrap_awaits_vote(*partition) || is_owner_beside_absent(cx, *partition);
+                cx.replica.mark_in_sync(*partition, !is_unsure);
                 cx.out.sync_if(true);
             }
             !is_complete
@@ -218,7 +305,9 @@ impl Handover {
         let outgoing = &self.outgoing;
         // If every holder is evicted, this copy is the last one.
         let released = outgoing.iter().filter(|(partition, waiting)| {
-            waiting.is_empty() && self.has_live_holder(cx, **partition) && !cx.replica.is_replaying(**partition)
+            may_delete(cx, **partition, waiting)
+                && self.has_live_holder(cx, **partition)
+                && !cx.replica.is_replaying(**partition)
         });
         for partition in released.map(|(partition, _)| *partition).collect::<Vec<_>>() {
             debug_assert!(!cx.view.is_holder(partition, cx.options.me), "no old or new owner deletes its copy");

@@ -305,6 +305,14 @@ injected_bugs! {
     RemovalsUnsplit = 721, "removals_unsplit": "a long removal runs in steps of a limited number of rows";
     CrashesTrusted = 712, "crashes_trusted": "after an unclean stop, an owner counts only once it has heard all other owners";
     StopsTrustedAlone = 713, "stops_trusted_alone": "after a long orderly stop, an owner counts only once it has heard a majority";
+    AbsentMajoritySkipped = 730, "absent_majority_skipped": "a phase ends only with a majority of each moving partition's owners";
+    AbsentMembersHeard = 731, "absent_members_heard": "a node ignores an absent member's messages from earlier epochs";
+    StayersNeverCatchUp = 732, "stayers_never_catch_up": "the owners that stay catch up if a newcomer is absent";
+    AbsentHoldersUncounted = 733, "absent_holders_uncounted": "a level above a majority includes an absent former holder";
+    AbsentMembersUnasked = 734, "absent_members_unasked": "garbage collection waits for an absent member outside the circle";
+    ReturningMembersTrusted = 735, "returning_members_trusted": "a member that was absent catches up on its listed partitions";
+    DamagedRowsDropped = 737, "damaged_rows_dropped": "a damaged partition goes together with its causal context";
+    ConsentsNotAwaited = 736, "consents_not_awaited": "a record fences a member only if every other member consents";
 }
 
 // The former name, kept so that existing programs still compile.

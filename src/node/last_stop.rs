@@ -44,6 +44,11 @@ impl LastStop {
         }
     }
 
+    /// Returns the way in which a node trusts a store that was damaged. The node does not resume its incarnation.
+    pub fn after_repair(self) -> Self {
+        if self == Self::Recent { Self::Orderly } else { self }
+    }
+
     /// Returns the value of `ShardOptions::tail_lost`.
     pub fn may_have_lost_writes(self) -> bool {
         matches!(self, Self::Orderly | Self::Unclean)

@@ -43,6 +43,7 @@ pub mod conditions;
 mod context;
 pub(crate) mod control;
 pub mod coordinator;
+pub(crate) mod damage;
 pub(crate) mod effects;
 pub(crate) mod event;
 pub(crate) mod feed;

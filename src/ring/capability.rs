@@ -103,6 +103,10 @@ capabilities! {
         SteppedRemovals: "A long removal runs in steps, while every owner holds its key.",
         FeedSurveys: "A call of the change feed first asks every member for a summary of its dots.",
         FoldedCursors: "A cursor of the change feed replaces the dots of ended incarnations by a digest.",
+        Absences: "A layout change proceeds beside absent members, and a plan can evict members.",
+        RecordedFences: "The cluster record counts the downtime of members, and fences them.",
+        Repairs: "A node replaces its damaged partitions, after other holders have checked their copies.",
+        BackupsInChanges: "A backup can be taken in every phase of a layout change, and from half of the owners.",
     }
 }
 

@@ -56,7 +56,7 @@ impl Record {
         if !self.is_stable() {
             return Err(CommandError::InProgress);
         }
-        self.check_all_up(is_up)?;
+        self.check_up_for(&self.layout, is_up)?;
         let fallbacks = if wanted == Fallbacks::Circle { wanted } else { Fallbacks::Widening };
         Ok(Self {
             fallbacks,
@@ -73,6 +73,12 @@ impl View {
     /// then the other nodes may not have heard of the change, and may be collecting garbage without it.
     pub(crate) fn circle(&self, partition: Partition) -> impl Iterator<Item = NodeId> + '_ {
         self.write_owners(partition).chain(self.stand_ins(partition))
+    }
+
+    /// Returns the partition's circle and the absent members, which may keep its writes by the circles of an earlier layout.
+    pub(crate) fn keepers(&self, partition: Partition) -> impl Iterator<Item = NodeId> + '_ {
+        let absent = self.attendance().absent.keys().copied();
+        self.circle(partition).chain(absent.filter(move |node| self.circle(partition).all(|member| member != *node)))
     }
 
     /// Returns true if `node` may only forward the partition's requests, and must keep none of its hints.
@@ -130,10 +136,12 @@ mod tests {
     }
 
     #[test]
-    fn the_setting_needs_every_member_and_the_current_version() {
+    fn the_setting_needs_version_8_and_until_version_10_every_member() {
         let (record, command) = (nine_members(), Command::SetFallbacks(Fallbacks::Circle));
         let down = record.layout.members[0].clone();
-        assert_eq!(record.after(&command, |node| node != down.id), Err(CommandError::MembersDown(vec![down.name])));
+        assert!(record.after(&command, |node| node != down.id).is_ok());
+        let refusal = Record { version: 9, ..record.clone() }.after(&command, |node| node != down.id);
+        assert_eq!(refusal, Err(CommandError::MembersDown(vec![down.name])));
         let refusal = Record { version: 7, ..record }.after(&command, |_| true).unwrap_err();
         assert!(refusal.to_string().contains("upgrade finalize"), "{refusal}");
     }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::attendance::Attendance;
 use super::capability::Capability;
 use super::circle::Fallbacks;
 use super::layout::{Layout, Member};
@@ -18,7 +19,7 @@ use super::record_encoding::EncodedRecord;
 use super::recovery::{EPOCH_LEAP, Recovery};
 use super::view::View;
 use crate::data::choices::{Choices, Rule};
-use crate::data::id::{NodeId, Partition};
+use crate::data::id::{NodeId, Partition, StoreId};
 use crate::data::notification::Notified;
 
 /// The cluster (protocol) version until the cluster is finalized. Nodes of the first release support only this version.
@@ -37,9 +38,9 @@ pub(crate) const WHOLE_EFFECTS_VERSION: u16 = 10;
 /// The newest cluster (protocol) version that this program supports.
 pub(crate) const LATEST_VERSION: u16 = WHOLE_EFFECTS_VERSION;
 
-/// A step of a layout change. A phase ends when every member that is not evicted (declared dead) has finished it, so
-/// the members are at most one phase apart. A write made in one phase reaches the owners that serve reads in the phases
-/// just before and after it.
+/// A step of a layout change. A phase ends when every member that is neither evicted (declared dead) nor absent has
+/// finished it, so those members are at most one phase apart. A write made in one phase reaches the owners that serve
+/// reads in the phases just before and after it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) enum Phase {
     /// The new owners copy their partitions. Requests still depend on the old owners alone.
@@ -91,8 +92,8 @@ pub(crate) struct Record {
     /// The record's revision number, which rises with every operator command and every phase of a layout change. 0 for
     /// the record that the configuration file implies, and for a provisional one.
     pub epoch: u64,
-    /// The latest epoch (revision of this record) that every member is known to have reached. A message from an earlier
-    /// epoch comes from a node that lost its record, and is ignored.
+    /// The latest epoch (revision of this record) that every present member is known to have reached. A message from an
+    /// earlier epoch comes from a node that is absent or has lost its record, and is ignored.
     pub settled: u64,
     /// The cluster's protocol version. Nodes send and store only the formats that this version allows.
     pub version: u16,
@@ -115,6 +116,18 @@ pub(crate) struct Record {
     pub fallbacks: Fallbacks,
     /// The keyspace events that the nodes publish. Empty below cluster version 9.
     pub notified: Notified,
+    pub attendance: Attendance,
+}
+
+/// A layout change with the facts that a [`Layout`] cannot hold.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Transition {
+    pub layout: Layout,
+    /// The members to declare dead. `layout` must not list them.
+    pub evicted: BTreeSet<NodeId>,
+    pub accept_data_loss: bool,
+    /// The store of each node that joins.
+    pub joiners: BTreeMap<NodeId, StoreId>,
 }
 
 /// An operator's request to change the cluster's layout, policies or protocol version.
@@ -144,6 +157,8 @@ pub(crate) enum Command {
     SetLevels(Policy, Choices),
     /// Needs cluster version 9.
     SetNotified(Notified),
+    /// Like `Apply`, and evicts members in the same step. Needs cluster version 10.
+    Begin(Transition),
 }
 
 /// The reason why a [`Command`] was not carried out.
@@ -210,6 +225,7 @@ impl Record {
             salt: 0,
             fallbacks: Fallbacks::All,
             notified: Notified::NONE,
+            attendance: Attendance::FULL,
         }
     }
 
@@ -265,7 +281,7 @@ impl Record {
 
     /// Returns true if no layout change is in progress and no member that was declared dead waits to be removed.
     pub(crate) fn is_stable(&self) -> bool {
-        self.change.is_none() && self.evicted.is_empty()
+        self.change.is_none() && (self.evicted.is_empty() || self.attendance.keeps_evicted)
     }
 
     /// Returns the layout that the cluster will have when the current change ends.
@@ -283,7 +299,7 @@ impl Record {
         self.layout.members.iter().chain(others.filter(|member| self.layout.member(member.id).is_none()))
     }
 
-    /// Returns the members that are not evicted (declared dead). Each phase of a layout change waits for all of them.
+    /// Returns the members that are not evicted (declared dead).
     pub(crate) fn active(&self) -> impl Iterator<Item = &Member> {
         self.members().filter(|member| !self.evicted.contains(&member.id))
     }
@@ -316,6 +332,9 @@ impl Record {
             Command::SetLevels(policy, choices) => self.levels.get(policy) == Some(choices),
             Command::SetFallbacks(wanted) => self.fallbacks.settled() == wanted.settled(),
             Command::SetNotified(wanted) => self.notified == *wanted,
+            Command::Begin(Transition { layout, evicted, .. }) => {
+                (self.target() == layout || self.layout == *layout) && evicted.iter().all(|node| !self.is_active(*node))
+            }
         }
     }
 
@@ -337,6 +356,7 @@ impl Record {
             Command::SetNotified(notified) => Ok(Self { notified: *notified, ..self.successor() }),
             _ if !self.has(Capability::Record) => Err(CommandError::NotFinalized),
             Command::Apply(layout) => self.after_apply(layout, is_up),
+            Command::Begin(transition) => self.after_begin(transition, is_up),
             Command::Abort { version } => self.after_abort(*version, is_up),
             Command::Evict { node, accept_data_loss } => self.after_evict(&[*node].into(), *accept_data_loss, is_up),
             Command::Recover(recovery) => self.after_recovery(recovery, is_up),
@@ -377,7 +397,8 @@ impl Record {
 
     fn after_apply(&self, layout: &Layout, is_up: impl Fn(NodeId) -> bool) -> Result<Self, CommandError> {
         let moves_data = layout.hash() != self.layout.hash();
-        if moves_data && !self.is_stable() {
+        let is_busy = if self.has(Capability::Absences) { self.change.is_some() } else { !self.is_stable() };
+        if moves_data && is_busy {
             return Err(CommandError::InProgress);
         }
         if layout.version != self.layout.version + 1 || layout.parent != self.layout.hash() {
@@ -388,7 +409,33 @@ impl Record {
             return Err(CommandError::Invalid("the number of partitions cannot change".into()));
         }
         // A node with new addresses may be unreachable until they are applied.
-        if moves_data { self.check_all_up(is_up).map(|()| self.starting(layout.clone())) } else { self.moved(layout) }
+        if !moves_data {
+            return self.moved(layout);
+        }
+        if let Some(kept) = layout.members.iter().find(|member| self.evicted.contains(&member.id)) {
+            return Err(CommandError::Invalid(format!("it keeps {}, which is evicted; make a new plan", kept.name)));
+        }
+        self.check_up_for(layout, is_up).map(|()| self.starting(layout.clone()))
+    }
+
+    fn after_begin(&self, transition: &Transition, is_up: impl Fn(NodeId) -> bool) -> Result<Self, CommandError> {
+        let Transition { layout, evicted, accept_data_loss, joiners } = transition;
+        if !self.has(Capability::Absences) {
+            let version = Capability::Absences.version();
+            let advice = format!("it needs cluster version {version}; run `tidewater upgrade finalize` first");
+            return Err(CommandError::Invalid(advice));
+        }
+        if evicted.is_empty() && joiners.is_empty() {
+            return self.after_apply(layout, is_up);
+        }
+        if layout.hash() == self.layout.hash() {
+            return Err(CommandError::Invalid("it neither adds nor removes a member".into()));
+        }
+        let base = Self { epoch: self.epoch, ..self.after_evict(evicted, *accept_data_loss, &is_up)? };
+        let mut next = base.after_apply(layout, is_up)?;
+        next.attendance.joiners = joiners.clone();
+        next.attendance.joiners.retain(|node, _| next.joined.get(node) == Some(&next.epoch));
+        Ok(next)
     }
 
     /// Returns the record with the addresses of `layout`. The other layout of a change gets them too, and its version rises
@@ -403,8 +450,12 @@ impl Record {
         Ok(next)
     }
 
-    pub(super) fn check_all_up(&self, is_up: impl Fn(NodeId) -> bool) -> Result<(), CommandError> {
-        let down: Vec<String> = self.members().filter(|one| !is_up(one.id)).map(|one| one.name.clone()).collect();
+    /// Fails if a member is down without which the change to `layout` cannot end. That is a member which must hand its data
+    /// over and leave or, below cluster version 10, any member.
+    pub(crate) fn check_up_for(&self, layout: &Layout, is_up: impl Fn(NodeId) -> bool) -> Result<(), CommandError> {
+        let is_needed = |one: &&Member| !self.has(Capability::Absences) || layout.member(one.id).is_none();
+        let down = self.active().filter(is_needed).filter(|one| !is_up(one.id));
+        let down: Vec<String> = down.map(|one| one.name.clone()).collect();
         if down.is_empty() { Ok(()) } else { Err(CommandError::MembersDown(down)) }
     }
 
@@ -413,12 +464,13 @@ impl Record {
         let joining = layout.members.iter().filter(|member| self.layout.member(member.id).is_none());
         next.joined.extend(joining.map(|member| (member.id, self.epoch + 1)));
         next.change = Some(Change { phase: Phase::Copy, other: layout });
+        next.attendance.keeps_evicted = false;
         next
     }
 
     /// Returns the record that aborts the change to layout `version`. The change jumps to [`Phase::Drain`] and keeps
     /// the old layout. Joining nodes that are down are evicted (declared dead), so that the abort does not wait for
-    /// them.
+    /// them. An aborted removal of evicted members does not start again.
     fn after_abort(&self, version: u64, is_up: impl Fn(NodeId) -> bool) -> Result<Self, CommandError> {
         let mut next = self.successor();
         let change = next.change.as_mut().ok_or(CommandError::NothingToAbort)?;
@@ -429,6 +481,8 @@ impl Record {
             return Err(CommandError::Stale { current: self.layout.version });
         }
         change.phase = Phase::Drain;
+        let is_dropped = |node: &NodeId| self.layout.member(*node).is_some() && change.other.member(*node).is_none();
+        next.attendance.keeps_evicted = self.has(Capability::Absences) && self.evicted.iter().any(is_dropped);
         let joining = change.other.members.iter().map(|one| one.id).filter(|node| self.layout.member(*node).is_none());
         next.evicted.extend(joining.filter(|node| !is_up(*node)));
         Ok(next)
@@ -453,6 +507,8 @@ impl Record {
             }
             names.push(name);
         }
+        next.attendance.keeps_evicted = false;
+        next.prune_attendance();
         // Reads must not move to a layout in which the dead nodes form a quorum, so such a change is aborted.
         if next.phase().is_some_and(|phase| phase < Phase::Switch)
             && next.partitions_at_risk(next.target(), nodes) > 0
@@ -477,12 +533,12 @@ impl Record {
         (0..layout.partitions).map(Partition).filter(is_at_risk).count() as u32
     }
 
-    /// Returns the record that follows once every member that is not evicted (declared dead) has finished the current
-    /// phase: the next phase, the end of the change, or the start of one that removes the evicted members. Returns
-    /// `None` if there is nothing to do.
+    /// Returns the record that follows once the members have finished the current phase: the next phase, the end of the
+    /// change, or the start of the removal that an eviction or a recovery has asked for. Returns `None` if there is
+    /// nothing to do.
     pub(crate) fn advanced(&self) -> Option<Self> {
         let Some(Change { phase, other }) = &self.change else {
-            return (!self.evicted.is_empty()).then(|| self.starting(self.layout_without_evicted()));
+            return (!self.is_stable()).then(|| self.starting(self.layout_without_evicted()));
         };
         let mut next = Self { settled: self.epoch, fallbacks: self.fallbacks.settled(), ..self.successor() };
         next.change = match Phase::ALL.into_iter().find(|later| later > phase) {
@@ -494,9 +550,15 @@ impl Record {
             None => {
                 next.evicted.retain(|node| self.layout.member(*node).is_some());
                 next.joined.retain(|node, _| self.layout.member(*node).is_some());
+                next.attendance.joiners.clear();
+                next.attendance.keeps_evicted &= !next.evicted.is_empty();
                 None
             }
         };
+        if matches!(phase, Phase::CatchUp | Phase::Switch) {
+            next.list_moved_partitions();
+        }
+        next.prune_attendance();
         Some(next)
     }
 
@@ -549,12 +611,15 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_plan_applies_only_to_its_own_stable_and_reachable_cluster() {
+    fn a_plan_applies_only_to_its_own_stable_cluster_whose_leavers_are_up() {
         let before = finalized(3, &["a", "b", "c"]);
         let (first, rival) = (apply(&before, &["a", "b", "c", "d"]), apply(&before, &["a", "b", "c", "e"]));
         assert_eq!(Record::first(before.layout.clone()).after(&first, |_| true), Err(CommandError::NotFinalized));
         let c_down = |node| node != NodeId::from_name("c");
-        assert_eq!(before.after(&first, c_down), Err(CommandError::MembersDown(vec!["c".into()])));
+        let refusal = Err(CommandError::MembersDown(vec!["c".into()]));
+        assert_eq!(Record { version: PROVENANCE_VERSION, ..before.clone() }.after(&first, c_down), refusal);
+        assert_eq!(before.after(&apply(&before, &["a", "b", "d"]), c_down), refusal, "c would leave with its data");
+        assert!(before.after(&first, c_down).is_ok());
         let steps = steps(before.after(&first, |_| true).expect("all are up"));
         assert_eq!(steps[0].after(&rival, |_| true), Err(CommandError::InProgress));
         assert_eq!(steps[6].after(&rival, |_| true), Err(CommandError::Stale { current: 2 }));
@@ -654,6 +719,36 @@ pub(crate) mod tests {
             assert_eq!(evicted.phase(), Some(phase));
             assert!(steps(evicted).iter().all(|record| !record.has_ownerless_partition()));
         }
+    }
+
+    #[test]
+    fn one_plan_evicts_a_member_and_adds_another() {
+        let (before, dead, new) = (finalized(3, &["a", "b", "c"]), NodeId::from_name("c"), NodeId::from_name("d"));
+        let begin = |names: &[&str]| {
+            let layout = Layout { members: layout(3, names).members, ..before.layout.successor() };
+            let joiners = [(new, StoreId(7))].into();
+            Command::Begin(Transition { layout, evicted: [dead].into(), accept_data_loss: false, joiners })
+        };
+        let command = begin(&["a", "b", "d"]);
+        assert_eq!(before.after(&command, |_| true), Err(CommandError::StillUp("c".into())));
+        assert!(matches!(before.after(&begin(&["a", "c", "d"]), |_| false), Err(CommandError::Invalid(_))));
+        let steps = steps(before.after(&command, |node| node != dead).expect("a quorum remains"));
+        assert_eq!((steps[0].epoch, steps[0].attendance.joiners[&new]), (before.epoch + 1, StoreId(7)));
+        assert!(steps.len() == 7 && steps.iter().all(|record| record.reflects(&command)));
+        assert!(steps[6].evicted.is_empty() && steps[6].attendance == Attendance::FULL);
+    }
+
+    #[test]
+    fn an_aborted_removal_of_an_evicted_member_waits_for_the_next_plan() {
+        let removal =
+            steps(finalized(3, &["a", "b", "c", "d"]).after(&evict("a"), |_| false).expect("a quorum remains"));
+        let aborted = removal[1].after(&Command::Abort { version: 2 }, |_| true).expect("before the switch");
+        let resting = steps(aborted).pop().expect("at least the first");
+        assert!(resting.is_stable() && resting.layout.members.len() == 4 && resting.evicted.len() == 1);
+        let keeping = resting.after(&apply(&resting, &["a", "b", "c", "d", "e"]), |_| true);
+        assert!(matches!(keeping, Err(CommandError::Invalid(_))));
+        let replacing = resting.after(&apply(&resting, &["b", "c", "d", "e"]), |_| true).expect("the plan drops a");
+        assert!(steps(replacing).last().is_some_and(|last| last.evicted.is_empty() && last.layout.version == 2));
     }
 
     #[test]

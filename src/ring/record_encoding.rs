@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::attendance::Attendance;
 use super::circle::Fallbacks;
 use super::layout::Layout;
 use super::policy::Policy;
@@ -58,6 +59,16 @@ enum OptionalParts {
         levels: BTreeMap<Policy, Choices>,
         notified: Notified,
     },
+    /// Needs cluster version 10.
+    WithAttendance {
+        change: Option<Change>,
+        policies: BTreeSet<Policy>,
+        salt: u64,
+        fallbacks: Fallbacks,
+        levels: BTreeMap<Policy, Choices>,
+        notified: Notified,
+        attendance: Attendance,
+    },
 }
 
 impl From<Record> for EncodedRecord {
@@ -76,8 +87,12 @@ impl From<Record> for EncodedRecord {
             salt,
             fallbacks,
             notified,
+            attendance,
         } = record;
         let optional = match change {
+            change if attendance != Attendance::FULL => {
+                OptionalParts::WithAttendance { change, policies, salt, fallbacks, levels, notified, attendance }
+            }
             change if !notified.is_empty() => {
                 OptionalParts::WithNotified { change, policies, salt, fallbacks, levels, notified }
             }
@@ -94,35 +109,24 @@ impl From<Record> for EncodedRecord {
 impl From<EncodedRecord> for Record {
     fn from(encoded: EncodedRecord) -> Self {
         let EncodedRecord { origin, epoch, settled, version, layout, optional, evicted, joined } = encoded;
-        let (mut levels, mut notified) = (BTreeMap::new(), Notified::NONE);
-        let (change, policies, salt, fallbacks) = match optional {
-            OptionalParts::None => (None, BTreeSet::new(), 0, Fallbacks::All),
-            OptionalParts::Change(change) => (Some(change), BTreeSet::new(), 0, Fallbacks::All),
-            OptionalParts::All { change, policies, salt } => (change, policies, salt, Fallbacks::All),
-            OptionalParts::WithFallbacks { change, policies, salt, fallbacks } => (change, policies, salt, fallbacks),
-            OptionalParts::WithLevels { change, policies, salt, fallbacks, levels: stored } => {
-                levels = stored;
-                (change, policies, salt, fallbacks)
+        let mut record = Self { origin, epoch, settled, version, evicted, joined, ..Self::first(layout) };
+        match optional {
+            OptionalParts::None => {}
+            OptionalParts::Change(change) => record.change = Some(change),
+            OptionalParts::All { change, policies, salt } => record = Self { change, policies, salt, ..record },
+            OptionalParts::WithFallbacks { change, policies, salt, fallbacks } => {
+                record = Self { change, policies, salt, fallbacks, ..record };
             }
-            OptionalParts::WithNotified { change, policies, salt, fallbacks, levels: stored, notified: events } => {
-                (levels, notified) = (stored, events);
-                (change, policies, salt, fallbacks)
+            OptionalParts::WithLevels { change, policies, salt, fallbacks, levels } => {
+                record = Self { change, policies, salt, fallbacks, levels, ..record };
             }
-        };
-        Self {
-            origin,
-            epoch,
-            settled,
-            version,
-            layout,
-            change,
-            evicted,
-            joined,
-            policies,
-            levels,
-            salt,
-            fallbacks,
-            notified,
+            OptionalParts::WithNotified { change, policies, salt, fallbacks, levels, notified } => {
+                record = Self { change, policies, salt, fallbacks, levels, notified, ..record };
+            }
+            OptionalParts::WithAttendance { change, policies, salt, fallbacks, levels, notified, attendance } => {
+                record = Self { change, policies, salt, fallbacks, levels, notified, attendance, ..record };
+            }
         }
+        record
     }
 }

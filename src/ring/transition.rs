@@ -11,6 +11,7 @@
 
 use std::sync::Arc;
 
+use super::attendance::Attendance;
 use super::capability::Capability;
 use super::circle::Fallbacks;
 use super::layout::{Layout, Member};
@@ -32,6 +33,7 @@ pub(super) struct Epoch {
     version: u16,
     settled: u64,
     evicted: Vec<NodeId>,
+    attendance: Attendance,
     /// The phase of the layout change in progress, and the placement of whichever of its two layouts does not serve
     /// reads.
     change: Option<(Phase, View)>,
@@ -52,6 +54,7 @@ impl Epoch {
         version: FIRST_VERSION,
         settled: 0,
         evicted: Vec::new(),
+        attendance: Attendance::FULL,
         change: None,
         extra_members: Vec::new(),
         extra_zones: Vec::new(),
@@ -74,6 +77,7 @@ impl View {
             version: record.version,
             settled: record.settled,
             evicted: record.evicted.iter().copied().collect(),
+            attendance: record.attendance.clone(),
             extra_members: record.members().skip(record.layout.members.len()).cloned().collect(),
             extra_zones: other_zones.filter(|zone| !view.zone_names().contains(zone)).cloned().collect(),
             change,
@@ -144,9 +148,14 @@ impl View {
         self.epoch.version
     }
 
-    /// Returns the latest epoch (revision of the cluster record) that every member is known to have reached.
+    /// Returns the latest epoch (revision of the cluster record) that every present member is known to have reached.
     pub(crate) fn settled(&self) -> u64 {
         self.epoch.settled
+    }
+
+    #[inline]
+    pub(crate) fn attendance(&self) -> &Attendance {
+        &self.epoch.attendance
     }
 
     /// Returns the phase of the layout change in progress, if there is one.
@@ -194,10 +203,44 @@ impl View {
     /// Returns the partition's co-owners: during a layout change, its owners in whichever of the old and new layouts
     /// does not serve reads. Some may be owners in both. Empty outside a change and in its last phase.
     pub(crate) fn co_owners(&self, partition: Partition) -> &[NodeId] {
-        match &self.epoch.change {
-            Some((phase, other)) if *phase != Phase::Release => other.owner_ids(partition),
-            _ => &[],
-        }
+        if self.phase() == Some(Phase::Release) { &[] } else { self.other_owners(partition) }
+    }
+
+    /// Like [`View::co_owners`], but in the last phase too.
+    pub(super) fn other_owners(&self, partition: Partition) -> &[NodeId] {
+        self.epoch.change.as_ref().map_or(&[], |(_, other)| other.owner_ids(partition))
+    }
+
+    /// Returns true if the partition has different sets of owners in the two layouts of a change.
+    pub(crate) fn is_moving(&self, partition: Partition) -> bool {
+        let others = self.other_owners(partition);
+        let differs = others.len() != self.owner_count() || others.iter().any(|node| !self.is_owner(partition, *node));
+        !others.is_empty() && differs
+    }
+
+    /// Returns true if the cluster is returning to the layout from which its change began.
+    pub(crate) fn is_aborting(&self) -> bool {
+        self.former_layout().is_some_and(|other| other.layout.version > self.layout.version)
+    }
+
+    /// Returns the partition's newcomers if they replace its leaving owners, zone by zone, and all of them are present. Once they
+    /// have every earlier write, a write on W old owners is on at least W new ones, whatever the owners that stay have.
+    pub(crate) fn replacements(&self, partition: Partition) -> Option<Vec<NodeId>> {
+        let (phase, other) = self.epoch.change.as_ref().filter(|_| !self.is_aborting())?;
+        let (old, new) = if *phase < Phase::Switch { (self, other) } else { (other, self) };
+        let in_zone = |view: &View, zone: &str| view.owners(partition).filter(|it| view.zone_name(*it) == zone).count();
+        let keeps_zone = |node: NodeId| {
+            let zone = old.zone_name(node);
+            in_zone(new, zone) >= in_zone(old, zone) && (!new.is_owner(partition, node) || new.zone_name(node) == zone)
+        };
+        let newcomers: Vec<NodeId> = new.owners(partition).filter(|node| !old.is_owner(partition, *node)).collect();
+        let are_present = !newcomers.is_empty() && newcomers.iter().all(|node| self.is_present(*node));
+        (are_present && old.owners(partition).all(keeps_zone)).then_some(newcomers)
+    }
+
+    /// Returns true if `node` owned the partition in the layout that the cluster is leaving.
+    pub(crate) fn was_owner(&self, partition: Partition, node: NodeId) -> bool {
+        self.former_layout().is_some_and(|former| former.is_owner(partition, node))
     }
 
     /// Returns true if, in this phase of a layout change, a write must satisfy its consistency level among both the old

@@ -25,6 +25,12 @@ pub struct SimDisk {
     /// A copy of the durable state at an earlier time, with the number of commits that it contains.
     backup: RefCell<Option<(Box<Contents>, u64)>>,
     commits: Cell<u64>,
+    /// The keys whose blocks fail their checksums. They stay damaged until a range that covers them is deleted.
+    rotten: RefCell<Vec<(Space, Vec<u8>)>>,
+    /// True while a node reads the disk. The checkers see the data behind the damage.
+    checks_sums: Cell<bool>,
+    /// The key at which a read has first met damage, like the host's damage marker.
+    damage_site: RefCell<Option<(Space, Vec<u8>)>>,
 }
 
 /// Selects which operations of a simulated disk fail with an I/O error.
@@ -71,6 +77,64 @@ impl SimDisk {
         *self.live.borrow_mut() = Contents::default();
         *self.durable.borrow_mut() = Contents::default();
         self.unsynced.borrow_mut().clear();
+        self.cure();
+        self.forget_damage_site();
+    }
+
+    /// Makes every read of `key` fail with a checksum error.
+    pub(crate) fn rot(&self, space: Space, key: Vec<u8>) {
+        self.rotten.borrow_mut().push((space, key));
+    }
+
+    /// Undoes all damage that no repair has removed.
+    pub(crate) fn cure(&self) {
+        self.rotten.borrow_mut().clear();
+    }
+
+    /// Runs `read`, whose reads fail if they meet a damaged key.
+    pub(crate) fn with_checksums<T>(&self, read: impl FnOnce() -> T) -> T {
+        let site = self.damage_site();
+        self.check_sums(true);
+        let result = read();
+        self.check_sums(false);
+        (*self.damage_site.borrow_mut(), *self.error.borrow_mut()) = (site, None);
+        result
+    }
+
+    /// Sets whether reads fail at a damaged key, and record its site.
+    pub(crate) fn check_sums(&self, checks: bool) {
+        self.checks_sums.set(checks);
+    }
+
+    pub(crate) fn damage_site(&self) -> Option<(Space, Vec<u8>)> {
+        self.damage_site.borrow().clone()
+    }
+
+    pub(crate) fn forget_damage_site(&self) {
+        self.damage_site.take();
+    }
+
+    fn is_rotten(&self, space: Space, key: &[u8]) -> bool {
+        self.checks_sums.get() && self.rotten.borrow().iter().any(|(of, rotten)| (*of, &rotten[..]) == (space, key))
+    }
+
+    fn checksum_error(&self, space: Space, key: &[u8]) -> StoreError {
+        let error = StoreError::Corrupt { doing: "reading", message: "a simulated block has a wrong checksum".into() };
+        self.damage_site.borrow_mut().get_or_insert((space, key.to_vec()));
+        self.error.replace(Some(error.clone()));
+        error
+    }
+
+    /// Runs `scan`, and ends it with an error at the first damaged key.
+    fn scan_soundly(&self, space: Space, visit: Visitor, scan: impl FnOnce(Visitor)) -> Result<(), StoreError> {
+        let mut result = Ok(());
+        scan(&mut |key, value| {
+            if self.is_rotten(space, key) {
+                result = Err(self.checksum_error(space, key));
+            }
+            result.is_ok() && visit(key, value)
+        });
+        result
     }
 
     /// Sets which operations fail from now on, and returns the previous setting.
@@ -128,7 +192,8 @@ impl Storage for SimDisk {
             return Ok(None);
         }
         self.check_broken("reading", true)?;
-        Ok(self.live.borrow().get(space, key))
+        let value = self.live.borrow().get(space, key);
+        if value.is_some() && self.is_rotten(space, key) { Err(self.checksum_error(space, key)) } else { Ok(value) }
     }
 
     fn scan(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
@@ -136,8 +201,7 @@ impl Storage for SimDisk {
             return Ok(());
         }
         self.check_broken("scanning", true)?;
-        self.live.borrow().scan(space, from, to, visit);
-        Ok(())
+        self.scan_soundly(space, visit, |visit| self.live.borrow().scan(space, from, to, visit))
     }
 
     fn scan_back(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
@@ -145,14 +209,17 @@ impl Storage for SimDisk {
             return Ok(());
         }
         self.check_broken("scanning", true)?;
-        self.live.borrow().scan_back(space, from, to, visit);
-        Ok(())
+        self.scan_soundly(space, visit, |visit| self.live.borrow().scan_back(space, from, to, visit))
     }
 
     fn commit(&self, batch: &Batch, sync: bool) -> Result<(), StoreError> {
         self.check_broken("committing", false)?;
         self.commits.set(self.commits.get() + 1);
         self.live.borrow_mut().commit(batch);
+        self.rotten.borrow_mut().retain(|(of, key)| {
+            let covers = |op: &Op| matches!(op, Op::DeleteRange { space, from, to } if space == of && (&from[..]..&to[..]).contains(&&key[..]));
+            !batch.into_iter().any(covers)
+        });
         self.unsynced.borrow_mut().push(batch.clone());
         if sync { self.sync() } else { Ok(()) }
     }

@@ -153,6 +153,8 @@ pub(crate) struct Scenario {
     pub layouts: Layouts,
     /// True if the operator makes a backup, loses every disk and restores the cluster.
     pub has_restore: bool,
+    /// True if stored rows fail their checksums.
+    pub has_damage: bool,
     pub checks: Checks,
 }
 
@@ -170,6 +172,8 @@ pub(crate) enum Layouts {
     Changing,
     /// The operator changes the layout once, and then wipes members.
     ChangingOnce,
+    /// The operator keeps changing the layout, and members are away most of the time.
+    BesideAbsences,
 }
 
 impl Scenario {
@@ -184,9 +188,10 @@ impl Scenario {
             | Aim::ListMoves => Layouts::Changing,
             Aim::Backups if world::resizes(seed, &plan) => Layouts::Changing,
             Aim::LostRecords => Layouts::ChangingOnce,
+            Aim::AbsentMembers => Layouts::BesideAbsences,
             _ => Layouts::Fixed,
         };
-        Self { plan, layouts, has_restore: aim == Aim::Backups, checks: Checks::All }
+        Self { plan, layouts, has_restore: aim == Aim::Backups, has_damage: false, checks: Checks::All }
     }
 
     pub fn run(self, seed: u64, options: &SimOptions) -> Verdict {
@@ -212,14 +217,21 @@ fn report_panic(seed: u64, run: impl FnOnce() -> Verdict + UnwindSafe) -> Verdic
     })
 }
 
-fn run_world(seed: u64, Scenario { plan, layouts, has_restore, checks }: Scenario, options: &SimOptions) -> Verdict {
+fn run_world(
+    seed: u64,
+    Scenario { plan, layouts, has_restore, has_damage, checks }: Scenario,
+    options: &SimOptions,
+) -> Verdict {
     let trace = Trace::new(options.lines != Lines::None, options.lines == Lines::All);
     let hurt_us = plan.hurt_us;
     let mut world = World::start_all(seed, plan, trace, options.planted, layouts != Layouts::Fixed);
     world.checks = checks;
-    world.moves.iter_mut().for_each(|moves| moves.changes_once = layouts == Layouts::ChangingOnce);
+    world.moves.iter_mut().for_each(|moves| moves.layouts = layouts);
     world.coverage.extend(swarm::workloads_of(&world.plan).map(|name| (name, 1)));
     world.start_frontends(seed);
+    if has_damage {
+        world.schedule_damage(seed);
+    }
     let restore = if has_restore { world.run_with_restore(seed) } else { None };
     world.run_until(hurt_us);
     let level_after_us = heal(&mut world, options);

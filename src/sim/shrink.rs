@@ -31,12 +31,13 @@ pub fn shrink(
 /// Like [`shrink`]. The operator does the same in every candidate.
 pub(crate) fn shrink_scenario(
     seed: u64,
-    Scenario { plan, layouts, has_restore, checks }: Scenario,
+    Scenario { plan, layouts, has_restore, has_damage, checks }: Scenario,
     options: &SimOptions,
     tries_max: u64,
     mut progress: impl FnMut(&Shrunk),
 ) -> Option<Shrunk> {
-    let run = |plan: &Plan| Scenario { plan: plan.clone(), layouts, has_restore, checks }.run(seed, options);
+    let run =
+        |plan: &Plan| Scenario { plan: plan.clone(), layouts, has_restore, has_damage, checks }.run(seed, options);
     let verdict = run(&plan);
     let checker = verdict.violation.as_ref()?.checker;
     let mut best = Shrunk { plan, verdict, tried: 1 };

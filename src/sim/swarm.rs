@@ -45,6 +45,9 @@ const RARE_WORKLOAD_PPM: u32 = 200_000;
 const FAULT_PPM: u32 = 300_000;
 const SHORT_PAUSES_PPM: u32 = 300_000;
 const MOVES_PPM: u32 = 250_000;
+/// The share of the runs with layout changes in which members are away most of the time.
+const ABSENCES_PPM: u32 = 300_000;
+const DAMAGE_PPM: u32 = 150_000;
 const BACKUP_PPM: u32 = 120_000;
 /// The share of the seeds with Redis clients in which a further one flushes databases.
 const FLUSHES_PPM: u32 = 400_000;
@@ -99,8 +102,15 @@ fn combine(random: &Random, draw: &mut Random, hurt_us: u64) -> Scenario {
     switch_faults(&mut plan, draw);
     add_short_pauses(&mut plan, &mut random.fork("pauses"));
     let plan = plan.with_unheard_nodes(draw);
-    let layouts = if has_moves { Layouts::Changing } else { Layouts::Fixed };
-    Scenario { plan, layouts, has_restore, checks: Checks::All }
+    let (plan, layouts) = match has_moves {
+        true if random.fork("absences").chance(ABSENCES_PPM) => {
+            (plan.with_time_for_absences(), Layouts::BesideAbsences)
+        }
+        true => (plan, Layouts::Changing),
+        false => (plan, Layouts::Fixed),
+    };
+    let has_damage = random.fork("has damage").chance(DAMAGE_PPM);
+    Scenario { plan, layouts, has_restore, has_damage, checks: Checks::All }
 }
 
 /// Draws a scenario of Redis clients under dense faults, in which only their replies are checked.
@@ -120,7 +130,7 @@ pub(crate) fn draw_for_redis(seed: u64, hurt_us: u64) -> Scenario {
         2 | 3 => (plan.with_lagging_replicas(draw), Layouts::Fixed),
         _ => (plan, Layouts::Fixed),
     };
-    Scenario { plan, layouts, has_restore: false, checks: Checks::Replies }
+    Scenario { plan, layouts, has_restore: false, has_damage: false, checks: Checks::Replies }
 }
 
 /// Removes the kinds of fault that are off, and adds one fault of each kind that is on.

@@ -4,12 +4,16 @@
 //! then, and a supervisor that restarts failed nodes would hide the damage. Faults that a restart can cure, such as a
 //! full or hung disk, leave no marker.
 //!
+//! The marker also says where the damage was found, so that the next start can repair the store (`host::repair`).
+//!
 //! The marker lies among the engine's files, so it goes away with the data that it describes.
 
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
+
+use super::Space;
 
 /// The name of the file, within the store directory, that marks the store as corrupt across restarts.
 const FILE_NAME: &str = "DAMAGED";
@@ -19,6 +23,42 @@ const HEALTHY: &str = "HEALTHY";
 const DAMAGE_TEXT: &str = "damaged data";
 /// The maximum number of bytes read from the file that marks a store as corrupt, to be quoted in the error message.
 const QUOTED_BYTES_MAX: u64 = 1 << 10;
+
+/// The second line of the marker begins with this text, and names the [`DamageSite`].
+const SITE: &str = "found by: ";
+/// A [`DamageSite`] keeps this many bytes of a key, which identify its partition.
+const SITE_KEY_BYTES: usize = 3;
+
+/// The call in which the storage engine has found damage.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum DamageSite {
+    /// A read that began at a key with this prefix. The store has lost no commit.
+    Read(Space, Vec<u8>),
+    /// A write or a compaction, after which the engine accepts no more writes.
+    Engine,
+}
+
+impl DamageSite {
+    pub(super) fn of_read(space: Space, key: &[u8]) -> Self {
+        Self::Read(space, key.iter().copied().take(SITE_KEY_BYTES).collect())
+    }
+
+    fn text(&self) -> String {
+        match self {
+            Self::Read(space, key) => key.iter().fold(space.to_string(), |text, byte| format!("{text} {byte}")),
+            Self::Engine => "engine".to_owned(),
+        }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let mut words = text.split_whitespace();
+        let name = words.next()?;
+        match Space::ALL.into_iter().find(|space| space.name() == name) {
+            Some(space) => Some(Self::Read(space, words.map(|byte| byte.parse().ok()).collect::<Option<_>>()?)),
+            None => (name == "engine").then_some(Self::Engine),
+        }
+    }
+}
 
 /// Returns true if the reason for which a store has stopped is corruption, which a restart does not cure.
 pub(crate) fn survives_restart(cause: &str) -> bool {
@@ -50,13 +90,31 @@ impl DamageMarker {
 
     /// Durably writes `cause` to the file that marks the store as corrupt. An existing file is kept, because the first
     /// cause is the most useful one.
-    pub(super) fn write(&self, cause: &str) -> io::Result<()> {
+    pub(super) fn write(&self, cause: &str, site: Option<&DamageSite>) -> io::Result<()> {
         let mut file = match File::create_new(self.directory.join(FILE_NAME)) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
             file => file?,
         };
-        writeln!(file, "{cause}")?;
+        let site = site.map(|site| format!("{SITE}{}\n", site.text())).unwrap_or_default();
+        file.write_all(format!("{cause}\n{site}").as_bytes())?;
         file.sync_all()?;
+        File::open(&self.directory)?.sync_all()
+    }
+
+    /// Returns the call that has found the recorded damage, or `None` if no engine call did.
+    pub(crate) fn site(&self) -> Option<DamageSite> {
+        let mut recorded = String::new();
+        File::open(self.directory.join(FILE_NAME))
+            .ok()?
+            .take(64 * QUOTED_BYTES_MAX)
+            .read_to_string(&mut recorded)
+            .ok()?;
+        DamageSite::parse(recorded.lines().last()?.strip_prefix(SITE)?)
+    }
+
+    /// Durably deletes the marker, because the store has been repaired.
+    pub(crate) fn remove(&self) -> io::Result<()> {
+        std::fs::remove_file(self.directory.join(FILE_NAME))?;
         File::open(&self.directory)?.sync_all()
     }
 
@@ -71,8 +129,8 @@ impl DamageMarker {
             Ok(_) => String::from_utf8_lossy(&recorded).replace(char::is_control, " "),
         };
         Some(format!(
-            "an earlier run found {DAMAGE_TEXT} in this store, and a restart does not repair it. Empty the data \
-             directory and restart the node to resync it, or delete {} and restart to use the store as it is. \
+            "an earlier run found {DAMAGE_TEXT} in this store, and the node could not repair it; its log says why. Empty the \
+             data directory and restart the node to resync it, or delete {} and restart to use the store as it is. \
              Original error: {}",
             path.display(),
             recorded.trim()
@@ -124,6 +182,18 @@ mod tests {
         let cause = stop(directory.path(), &causes).unwrap();
         assert!(survives_restart(&cause) && cause.contains("first") && !cause.contains("second"), "{cause}");
         assert_eq!(stop(directory.path(), std::slice::from_ref(&cause)), Some(cause), "restarts do not nest messages");
+    }
+
+    #[test]
+    fn a_marker_keeps_the_site_of_the_damage() {
+        for site in [None, Some(DamageSite::Engine), Some(DamageSite::of_read(Space::Meta, b"z\x01\xffkey"))] {
+            let directory = tempfile::tempdir().unwrap();
+            let marker = DamageMarker::new(directory.path());
+            marker.write(&corrupt("two\nlines"), site.as_ref()).unwrap();
+            assert_eq!(marker.site(), site);
+            marker.remove().unwrap();
+            assert_eq!(marker.cause(), None);
+        }
     }
 
     #[test]

@@ -7,13 +7,14 @@
 
 use std::path::Path;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 
 use super::bulk::{Staging, Tables};
 use super::caching::Extent;
 use super::contract::{Batch, SharedStorage, Space, Storage, StoreError, Visitor};
-use super::damage::{DamageMarker, survives_restart};
+use super::damage::{DamageMarker, DamageSite, survives_restart};
 
 /// Wraps a storage engine and refuses all calls after its first error, other than [`StoreError::Invalid`].
 ///
@@ -21,12 +22,14 @@ use super::damage::{DamageMarker, survives_restart};
 pub struct FailStop<S> {
     storage: S,
     cause: OnceLock<String>,
+    /// Set if a checksum error in a read has stopped the store.
+    is_only_damaged: AtomicBool,
     damage_marker: Option<DamageMarker>,
 }
 
 impl<S: Storage> FailStop<S> {
     pub fn new(storage: S) -> Self {
-        Self { storage, cause: OnceLock::new(), damage_marker: None }
+        Self { storage, cause: OnceLock::new(), is_only_damaged: AtomicBool::new(false), damage_marker: None }
     }
 
     /// Makes the store write `marker` if corruption stops it.
@@ -49,15 +52,22 @@ impl<S: Storage> FailStop<S> {
     /// Stops the store for a reason found outside the engine, such as a row that does not decode. Only the first cause
     /// is kept.
     pub fn fence(&self, cause: impl Into<String>) {
-        let cause = cause.into();
+        self.stop(cause.into(), None);
+    }
+
+    /// Returns true if a read has stopped the store, which then still holds every commit.
+    pub(crate) fn has_kept_its_commits(&self) -> bool {
+        self.is_only_damaged.load(Ordering::Relaxed)
+    }
+
+    fn stop(&self, cause: String, site: Option<DamageSite>) {
         // Stop first, because writing the marker may block on a failing disk.
-        if self.cause.set(cause.clone()).is_ok()
-            && let Some(marker) = &self.damage_marker
-        {
-            drop(marker.fail_run());
+        if self.cause.set(cause.clone()).is_ok() {
+            self.is_only_damaged.store(matches!(site, Some(DamageSite::Read(..))), Ordering::Relaxed);
+            drop(self.damage_marker.as_ref().map(DamageMarker::fail_run));
         }
         if let Some(marker) = self.damage_marker.as_ref().filter(|_| survives_restart(&cause))
-            && let Err(error) = marker.write(&cause)
+            && let Err(error) = marker.write(&cause, site.as_ref())
         {
             tracing::error!(%error, "could not record the damage; after a restart the store will appear healthy");
         }
@@ -76,15 +86,30 @@ impl<S: Storage> FailStop<S> {
     }
 
     fn guard<T>(&self, call: impl FnOnce(&S) -> Result<T, StoreError>) -> Result<T, StoreError> {
+        self.guard_at(|| DamageSite::Engine, call)
+    }
+
+    fn guard_read<T>(
+        &self,
+        space: Space,
+        key: &[u8],
+        call: impl FnOnce(&S) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        self.guard_at(|| DamageSite::of_read(space, key), call)
+    }
+
+    fn guard_at<T>(
+        &self,
+        site: impl FnOnce() -> DamageSite,
+        call: impl FnOnce(&S) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
         self.ensure_open()?;
         let result = call(&self.storage);
-        if let Err(error) = &result
-            && !error.is_callers_mistake()
-        {
-            self.fence(match error {
-                StoreError::Fenced { cause } => cause.clone(),
-                error => error.to_string(),
-            });
+        match &result {
+            Err(StoreError::Fenced { cause }) => self.stop(cause.clone(), None),
+            Err(error @ StoreError::Corrupt { .. }) => self.stop(error.to_string(), Some(site())),
+            Err(error) if !error.is_callers_mistake() => self.stop(error.to_string(), None),
+            _ => {}
         }
         result
     }
@@ -92,19 +117,19 @@ impl<S: Storage> FailStop<S> {
 
 impl<S: Storage> Storage for FailStop<S> {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.guard(|storage| storage.get(space, key))
+        self.guard_read(space, key, |storage| storage.get(space, key))
     }
 
     fn scan(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
-        self.guard(|storage| storage.scan(space, from, to, visit))
+        self.guard_read(space, from, |storage| storage.scan(space, from, to, visit))
     }
 
     fn scan_back(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
-        self.guard(|storage| storage.scan_back(space, from, to, visit))
+        self.guard_read(space, from, |storage| storage.scan_back(space, from, to, visit))
     }
 
     fn scan_once(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
-        self.guard(|storage| storage.scan_once(space, from, to, visit))
+        self.guard_read(space, from, |storage| storage.scan_once(space, from, to, visit))
     }
 
     /// Returns true on a stopped store, whose reads fail without using the disk.
@@ -113,7 +138,7 @@ impl<S: Storage> Storage for FailStop<S> {
     }
 
     fn scan_cached(&self, range: &Extent, visit: Visitor) -> Result<bool, StoreError> {
-        self.guard(|storage| storage.scan_cached(range, visit))
+        self.guard_read(range.space, &range.from, |storage| storage.scan_cached(range, visit))
     }
 
     fn prefetch(&self, extent: &Extent) {
@@ -172,7 +197,7 @@ impl<S: Storage> Storage for FailStop<S> {
     }
 
     fn range_bytes(&self, space: Space, ranges: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<u64>, StoreError> {
-        self.guard(|storage| storage.range_bytes(space, ranges))
+        self.guard_read(space, &[], |storage| storage.range_bytes(space, ranges))
     }
 
     fn free_bytes(&self) -> Option<u64> {

@@ -13,7 +13,7 @@
 //! - `caching`: rehearsals, prefetches, and scans that leave the engine's cache alone.
 //! - `overlay`: lets a batch read its own writes before they are committed.
 //! - `fail_stop`: stops the store at its first error.
-//! - `damage`: keeps a corrupt store stopped across restarts.
+//! - `damage`: keeps a corrupt store stopped until it is repaired.
 //! - `memory`, `rocks`: the engines. `tests/storage` runs the same cases against both.
 //! - `sparse_cache`: spares RocksDB scans the tombstones of deleted rows and index entries.
 //! - `torn_log`: repairs RocksDB's write-ahead logs before they are replayed.
@@ -51,7 +51,7 @@ pub use caching::Extent;
 pub(crate) use caching::{Reuse, Rounds, SinglePass};
 pub(crate) use contract::Visitor;
 pub use contract::{Batch, MAX_BATCH_BYTES, Op, SharedStorage, Space, Storage, StoreError, prefix_end};
-pub(crate) use damage::{DamageMarker, survives_restart};
+pub(crate) use damage::{DamageMarker, DamageSite, survives_restart};
 #[doc(hidden)]
 pub use engine_stats::EngineStats;
 pub use fail_stop::FailStop;

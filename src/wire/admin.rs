@@ -46,6 +46,10 @@ pub(crate) enum AdminRequest {
     Hints,
     /// Asks whether the sender's store has a successor. This needs a node certificate and cluster version 9.
     Successor(StoreId),
+    /// Asks for the ID of the node's store. This needs a node that supports cluster version 10.
+    Store,
+    /// Asks which of these partitions the node can supply. This needs a node certificate and cluster version 10.
+    CheckCopies(Vec<Partition>),
 }
 
 /// A member's report that another store has run under the asking node's name, at the layout's address.
@@ -91,6 +95,9 @@ pub(crate) enum AdminReply {
     },
     HintsFor(Vec<String>),
     Successor(Option<Succession>),
+    Store(StoreId),
+    /// The partitions on which the node has caught up, and which it has just read without an error.
+    SoundCopies(Vec<Partition>),
 }
 
 /// One node's copy of the cluster record (agreed layout and protocol version), and its progress in a layout change.

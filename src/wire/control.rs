@@ -6,12 +6,13 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::message::Fence;
 use super::row_digests::{RowDigests, SyncPage};
 use super::snapshot::SnapshotBody;
 use crate::data::clock::Hlc;
 use crate::data::context::Context;
 use crate::data::id::{Dot, NodeId, OpId, Partition};
-use crate::ring::record::{RECORD_VERSION, Record, SNAPSHOTS_VERSION};
+use crate::ring::record::{RECORD_VERSION, Record, SNAPSHOTS_VERSION, WHOLE_EFFECTS_VERSION};
 
 /// A Paxos ballot. Ballots of different proposers never compare equal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -71,6 +72,19 @@ pub(crate) enum ControlBody {
     Recover { ballot: Ballot, lost: BTreeSet<NodeId>, record: Option<Box<Record>> },
     /// The survivor's state after a [`ControlBody::Recover`].
     RecoveryVoted(Box<Vote>),
+    /// Accompanies a report to the driver. It needs cluster version 10.
+    Observed(Observation),
+}
+
+/// What a member tells the driver, so that the driver can propose absences and fences.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Observation {
+    /// True if the sender cannot finish the phase, because its disk is full or its store is fenced.
+    pub cannot_finish: bool,
+    /// The members that the sender sees as down.
+    pub unreached: BTreeSet<NodeId>,
+    /// The stores of members that are down and fenced, or to whose fencing the sender consents.
+    pub fences: Vec<Fence>,
 }
 
 impl ControlBody {
@@ -90,6 +104,7 @@ impl ControlBody {
             | Self::RelayedAnswer { .. }
             | Self::Recover { .. }
             | Self::RecoveryVoted(_) => SNAPSHOTS_VERSION,
+            Self::Observed(_) => WHOLE_EFFECTS_VERSION,
         }
     }
 }

@@ -30,6 +30,8 @@ pub(crate) const SUCCESSORS_WAITING: &str = "successors_waiting";
 pub(crate) const YIELDING: &str = "yielding";
 pub(crate) const COPIES_MISSING: &str = "copies_missing";
 pub(crate) const FOUNDING: &str = "cluster_founding";
+pub(crate) const MEMBERS_ABSENT: &str = "members_absent";
+pub(crate) const PARTITIONS_REPAIRED: &str = "partitions_repaired";
 
 /// A metric that has one value for each value of a label. A node's status lists each under the name `NAME/VALUE`.
 #[derive(Clone, Copy)]
@@ -198,6 +200,8 @@ pub const COUNTERS: &[(&str, &str)] = &[
     (LANES_SILENT, "unresponsive lanes, whose last known figures are included in the other metrics"),
     (LAYOUT_HASH, "hash of the cluster's first layout, excluding addresses"),
     (PARTITIONS_LEFT, "partitions on which this node must still catch up in the current phase of a layout change"),
+    (MEMBERS_ABSENT, "members without which a layout change has proceeded, and which have not caught up since"),
+    (PARTITIONS_REPAIRED, "damaged partitions that this node deleted when it started, and copies from other nodes"),
     (PHASE, "phase of the layout change: 0 none, 1 copy, 2 dual, 3 catch-up, 4 switch, 5 drain, 6 release"),
     (OUTVOTED, "1 while the node rejects requests because most members have a different layout"),
     ("lagging_reads_total", "reads at `one` that reached an owner which knew that it was behind"),

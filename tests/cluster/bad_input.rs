@@ -419,6 +419,15 @@ impl SmallDisk {
         }
     }
 
+    /// Puts the data directory of a node that has not started yet on this disk.
+    pub fn hold_store(&self, cluster: &Cluster, number: u16) {
+        let store = self.folder.path().join("store");
+        std::fs::create_dir(&store).expect("made");
+        std::os::unix::fs::symlink(store, &cluster.node(number).store).expect("linked");
+        // A small memory budget makes the node flush early, so few writes are needed to reach the full disk.
+        cluster.edit_settings(number, "256MiB", "32MiB");
+    }
+
     /// Writes a ballast file until only `left` bytes are free.
     pub fn fill(&self, left: u64) {
         use std::io::Write as _;
@@ -494,11 +503,7 @@ fn full_disk_affects_only_its_own_node() {
         // Declared first, so that it is dropped after the nodes.
         let Some(disk) = SmallDisk::mount() else { return };
         let mut cluster = Cluster::make_alone(3).await;
-        let store = cluster.node(3).store.clone();
-        std::os::unix::fs::symlink(disk.folder.path().join("store"), &store).expect("linked");
-        std::fs::create_dir(disk.folder.path().join("store")).expect("made");
-        // A small memory budget makes the node flush early, so few writes are needed to reach the full disk.
-        cluster.edit_settings(3, "256MiB", "32MiB");
+        disk.hold_store(&cluster, 3);
         cluster.start_all().await;
         cluster.until_all_see_each_other().await;
         let pid = cluster.pid(3);

@@ -4,6 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use crate::cluster::backup::{self, files_in, noise};
+use crate::cluster::damage::flip_bit;
 use crate::cluster::observability::start_with;
 use crate::common::{Cluster, WAIT_MAX, run_test, send_signal, told, until};
 
@@ -78,21 +79,11 @@ fn a_scrub_names_the_node_on_which_it_finds_damage() {
         }
         cluster.operate("status --wait in-sync --timeout 60s").await.expect(0);
         cluster.stop(2).await;
-        let (part, mut flipped) = (noise(2, 5_032).split_off(5_000), 0);
-        let files = files_in(&cluster.node(2).store.join("store"));
-        for path in files.iter().filter(|path| path.extension().is_some_and(|extension| extension == "blob")) {
-            let mut bytes = fs::read(path).unwrap();
-            if let Some(at) = bytes.windows(part.len()).position(|window| window == part) {
-                bytes[at] ^= 1;
-                fs::write(path, bytes).unwrap();
-                flipped += 1;
-            }
-        }
-        assert!(flipped > 0, "a clean shutdown writes the value to a blob file");
+        flip_bit(&cluster, 2, "blob", &noise(2, 5_032)[5_000..]);
         cluster.restart(2).await;
         // Until n2 sees its peers, it would skip its partitions unread.
         cluster.until_all_see_each_other().await;
-        told(&cluster.operate("scrub --wait 60s").await.expect(1).out, &["n2 serves no data", "damaged"]);
+        told(&cluster.operate("scrub --wait 60s").await.expect(1).out, &["n2 ", "damaged data"]);
     });
 }
 

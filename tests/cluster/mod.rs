@@ -9,6 +9,8 @@
 //!  orchestration   rollouts gated on probes, one configuration for all nodes, and `layout members`
 //!  backup     backups and restores under checked load, and their failures
 //!  bad_input  invalid requests, settings, certificates and data directories; a full disk
+//!  absences   layout changes, evictions and garbage beside a member that is down or full
+//!  states     every cell of the manual's table of operations in a broken cluster
 //!  broken     restarts, scrubs and reloads beside a dead or damaged node
 //!  commands   the subcommands of the command line
 //!  access     users and their rights over RESP and QUIC, their replication, the audit log
@@ -19,6 +21,7 @@
 //!  guarantees no lost write and no revived value through network cuts, as Redis clients see it
 //! ```
 
+mod absences;
 mod access;
 mod addresses;
 mod backup;
@@ -63,6 +66,7 @@ mod serial_restarts;
 mod small_disks;
 mod sole_member;
 mod sorted_sets;
+mod states;
 mod stream_copies;
 mod traces;
 mod transfer;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tidewater::data::consistency::Consistency;
 
+use crate::cluster::backup::DIRECTORY;
 use crate::cluster::layout::{members, show};
 use crate::common::{
     Cluster, Collection, LATEST_VERSION, Load, Resp, WAIT_MAX, Workload, free_ports, run_test, told, until,
@@ -120,9 +121,9 @@ async fn apply_partly(cluster: &Cluster, plan: &str, number: usize) {
 }
 
 #[test]
-fn policies_notifications_and_addresses_change_while_a_dead_member_stalls_an_abort() {
+fn backups_policies_and_addresses_work_during_a_change_beside_a_dead_member() {
     run_test(LONGEST, async {
-        let mut cluster = Cluster::start_resizable(3, false).await;
+        let mut cluster = Cluster::make_resizable(3, 1, false).await.with("backup", DIRECTORY).started().await;
         cluster.operate("upgrade finalize --yes").await.expect(0);
         write_ballast(&cluster).await;
         let plan = plan_slow_joiner(&mut cluster).await;
@@ -133,7 +134,7 @@ fn policies_notifications_and_addresses_change_while_a_dead_member_stalls_an_abo
         let moved = cluster.plan(&format!("set n3 --http 127.0.0.1:{}", free_ports(1))).await;
         cluster.operate(&format!("layout apply {moved}")).await.expect(0);
         told(&cluster.operate(&format!("layout apply {plan}")).await.expect(0).out, &["applied already"]);
-        cluster.operate("layout abort --yes").await.expect(0);
+        told(&cluster.operate("backup create").await.expect(0).out, &["is partial"]);
         cluster.operate("policy add --prefix cart: --fallback one --wait-timeout 1s").await.fails(3, &["n3"]);
         let add_serial = "policy add --prefix lock: --serial";
         let pending = cluster.operate(&format!("{add_serial} --wait-timeout 1s")).await;
@@ -143,7 +144,8 @@ fn policies_notifications_and_addresses_change_while_a_dead_member_stalls_an_abo
         let plan = cluster.plan(&format!("set n3 --quic {new} --resp {new}")).await;
         cluster.operate(&format!("layout apply {plan}")).await.expect(0);
         told(&cluster.operate(&format!("layout apply {plan}")).await.expect(0).out, &["applied already"]);
-        assert_eq!(show(&cluster).await["change"]["phase"], "drain");
+        assert_eq!(show(&cluster).await["change"]["phase"], "copy");
+        cluster.operate("layout abort --yes --wait --wait-timeout 90s").await.expect(0);
         cluster.edit_settings(3, &old, &new);
         cluster.restart(3).await;
         let ended = cluster.operate("layout show --wait --output json").await.expect(0).json();
@@ -187,7 +189,6 @@ fn a_change_survives_an_abort_a_killed_joiner_and_a_partition() {
         cluster.edit_settings(5, SLOW, "cluster = ");
         cluster.restart(5).await;
         load.goes_on().await;
-        assert_eq!(show(&cluster).await["stable"], false, "a change needs every member");
         cluster.operate("faults heal").await.expect(0);
         let grown = cluster.operate("layout show --wait --output json").await.expect(0).json();
         assert_eq!(members(&grown), ["n1", "n2", "n3", "n4", "n5"]);

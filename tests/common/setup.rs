@@ -148,14 +148,18 @@ impl Cluster {
         Self::create(nodes, nodes, 1, ()).started().await
     }
 
-    /// Starts a cluster that can grow to ten nodes, with fault injection enabled. It has only 32 partitions, so that
+    /// Creates a cluster that can grow to ten nodes, with fault injection enabled. It has only 32 partitions, so that
     /// its layout changes are quick. No other test runs meanwhile if `is_alone` is set.
-    pub async fn start_resizable(nodes: u16, is_alone: bool) -> Self {
+    pub async fn make_resizable(nodes: u16, zones: u16, is_alone: bool) -> Self {
         let cluster = match is_alone {
-            true => Self::create(nodes, 10, 1, TEST_LOCK.write().await),
-            false => Self::create(nodes, 10, 1, shared_test_lock().await),
+            true => Self::create(nodes, 10, zones, TEST_LOCK.write().await),
+            false => Self::create(nodes, 10, zones, shared_test_lock().await),
         };
-        cluster.with_faults().with_short_log().with("layout", "partitions = 32").started().await
+        cluster.with_faults().with_short_log().with("layout", "partitions = 32")
+    }
+
+    pub async fn start_resizable(nodes: u16, is_alone: bool) -> Self {
+        Self::make_resizable(nodes, 1, is_alone).await.started().await
     }
 
     /// Replaces `old` with `new` throughout a node's `node.toml`.

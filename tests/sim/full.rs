@@ -75,6 +75,8 @@ fn new_seeds_of_every_aim_pass() {
                 "sim_finalized_from_9",
                 "sim_settings_in_changes",
             ],
+            Aim::AbsentMembers => &["sim_changes_beside_absent_members", "sim_absent_members_returned"],
+            Aim::Absences => &["sim_fences_recorded"],
             Aim::WholeUnits => &["sim_units_decided", "sim_units_unknown", "sim_units_read_in_outage"],
             Aim::LoneClients => &["sim_replies_after_return"],
             Aim::Heals => &["sim_keys_read_before_heal", "forward_retries_total"],

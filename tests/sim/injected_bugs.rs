@@ -22,6 +22,13 @@ static SEEDS_FILE: Mutex<&str> = Mutex::new(concat!(env!("REPOSITORY"), "/tests/
 
 /// The bugs that a unit test injects and detects, because a search needs hundreds of seeds or more.
 const DETECTED_BY_SCRIPT: &[InjectedBug] = &[
+    InjectedBug::AbsentMajoritySkipped,
+    InjectedBug::AbsentMembersHeard,
+    InjectedBug::StayersNeverCatchUp,
+    InjectedBug::AbsentHoldersUncounted,
+    InjectedBug::AbsentMembersUnasked,
+    InjectedBug::ReturningMembersTrusted,
+    InjectedBug::ConsentsNotAwaited,
     InjectedBug::CrashesTrusted,
     InjectedBug::StopsTrustedAlone,
     InjectedBug::GroupCursorIsId,

@@ -60,6 +60,11 @@ pub(crate) enum ChangeError {
         bytes(*.free)
     )]
     NoSpace { name: String, needed: u64, free: u64 },
+    #[error(
+        "{0}. Nothing was changed, and the cluster works without the dead member meanwhile. To add a node in the same \
+         change, run `tidewater layout add ADDRESS` and repeat this command with --plan HASH"
+    )]
+    NoSpaceToEvict(Box<ChangeError>),
     /// The members `names` answer but cannot vote on the cluster record, and the members `down` do not answer.
     #[error(
         "too few members can vote; nothing was changed. {} cannot vote: a member loses its vote when its store fails or \

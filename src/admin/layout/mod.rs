@@ -17,6 +17,7 @@
 
 mod edit;
 mod error;
+mod eviction;
 mod members;
 mod nodes;
 mod operator;

@@ -1,13 +1,13 @@
-//! The operator's commands: planning, applying, aborting, evicting, finalizing, and waiting for a change to end.
+//! The operator's commands: planning, applying, aborting, finalizing, and waiting for a change to end.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::edit::member_named;
 use super::{AskError, ChangeError, ChangeProgress, LayoutPlan, MemberEdit, Nodes, PlanHash, RecoveryPlan, Survey};
 use crate::net::entropy;
+use crate::ring::capability::Capability;
 use crate::ring::layout::{Layout, Member};
-use crate::ring::record::{Command, CommandError, Record};
+use crate::ring::record::{Command, CommandError, Record, Transition};
 use crate::wire::admin::{AdminReply, AdminRequest, ControlStatus};
 
 /// A node reports the outcome of a command within this time, even if it cannot reach a majority.
@@ -114,7 +114,20 @@ impl Operator {
     /// address that `next` gives it, or may not join.
     pub(crate) async fn plan(&self, survey: &Survey, next: Layout) -> Result<LayoutPlan, ChangeError> {
         survey.check_ready_for(&next)?;
-        let record = &survey.record;
+        self.plan_from(survey, &survey.record, next).await
+    }
+
+    /// Like [`Self::plan`], but from the layout of `record`, which the cluster may only be going to have.
+    pub(super) async fn plan_from(
+        &self,
+        survey: &Survey,
+        record: &Record,
+        mut next: Layout,
+    ) -> Result<LayoutPlan, ChangeError> {
+        // Every plan that moves data also drops the members that an aborted removal has left.
+        if next.hash() != record.layout.hash() {
+            next.members.retain(|member| !record.evicted.contains(&member.id));
+        }
         let mut disk_free = survey.disk_free();
         for member in next.members.iter().filter(|member| record.layout.member(member.id).is_none()) {
             let status = self.joiner(record, &member.quic).await?;
@@ -148,11 +161,13 @@ impl Operator {
         })
     }
 
-    /// Fails if a member is down or a node lacks disk space. A plan that changes only addresses tolerates down members.
+    /// Fails if a member is down without which the change cannot end, or if a node lacks disk space.
     pub(crate) fn check(survey: &Survey, plan: &LayoutPlan) -> Result<(), ChangeError> {
-        let down = survey.down();
-        if !down.is_empty() && plan.after.hash() != plan.before.hash() {
-            return Err(CommandError::MembersDown(down).into());
+        let (record, down) = (&survey.record, survey.down());
+        if plan.after.hash() != plan.before.hash() {
+            record.check_up_for(&plan.after, |node| {
+                record.active().any(|it| it.id == node && !down.contains(&it.name))
+            })?;
         }
         plan.disk_errors().next().map_or(Ok(()), Err)
     }
@@ -160,7 +175,30 @@ impl Operator {
     /// Checks a plan and starts its change.
     pub(crate) async fn apply(&self, survey: &Survey, plan: &LayoutPlan) -> Result<(), ChangeError> {
         Self::check(survey, plan)?;
-        self.run(survey, Command::Apply(plan.after.clone())).await
+        let transition = self.transition(survey, plan).await?;
+        // A plan without new nodes needs no more than its layout, which every cluster version accepts.
+        let is_plain = transition.joiners.is_empty();
+        self.run(survey, if is_plain { Command::Apply(transition.layout) } else { Command::Begin(transition) }).await
+    }
+
+    /// Returns the plan's layout with the store of each node that joins, if the cluster version records those.
+    pub(super) async fn transition(&self, survey: &Survey, plan: &LayoutPlan) -> Result<Transition, ChangeError> {
+        let mut joiners = BTreeMap::new();
+        let joining = plan.nodes.iter().filter(|node| node.before.is_none());
+        for Member { id, quic, .. } in
+            joining.map(|node| &node.member).filter(|_| survey.record.has(Capability::Absences))
+        {
+            let cause = match self.nodes.ask(quic, AdminRequest::Store, Duration::ZERO).await {
+                Ok(AdminReply::Store(store)) => {
+                    joiners.insert(*id, store);
+                    continue;
+                }
+                Ok(_) => "the reply is of another kind".to_owned(),
+                Err(error) => error.to_string(),
+            };
+            return Err(ChangeError::JoinerSilent { address: quic.clone(), cause });
+        }
+        Ok(Transition { layout: plan.after.clone(), evicted: Default::default(), accept_data_loss: false, joiners })
     }
 
     /// Returns the command that aborts the surveyed change, if that change can still be aborted.
@@ -169,18 +207,6 @@ impl Operator {
         let command = Command::Abort { version: change.other.version.max(survey.record.layout.version) };
         if !survey.record.reflects(&command) {
             survey.record.after(&command, |_| true)?;
-        }
-        Ok(command)
-    }
-
-    /// Returns the command that evicts the member `name`, if the survey gives no reason to refuse it.
-    pub(crate) fn evict_command(survey: &Survey, name: &str, accept_data_loss: bool) -> Result<Command, ChangeError> {
-        let members: Vec<Member> = survey.record.members().cloned().collect();
-        let member = &members[member_named(&members, name)?];
-        let command = Command::Evict { node: member.id, accept_data_loss };
-        if !survey.record.reflects(&command) {
-            // A member that is only cut off from its peers would go on serving its clients.
-            survey.record.after(&command, |_| survey.status(member).is_some_and(|status| !status.is_retired))?;
         }
         Ok(command)
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::Survey;
 use crate::admin::format;
+use crate::data::collect::CollectTree;
 use crate::ring::layout::Member;
 use crate::ring::record::{Phase, Record};
 
@@ -24,12 +25,14 @@ pub(crate) struct ChangeProgress {
     pub bytes_per_second: u64,
     /// The slowest member's estimate for the current phase. `None` if a member that has work left gives no estimate.
     pub time_left: Option<Duration>,
-    /// The names of the members that have not finished the current phase.
+    /// The names of the members that have not finished the current phase, and without which it cannot end.
     pub waiting_for: Vec<String>,
     /// The names of the members that do not answer.
     pub down: Vec<String>,
     /// The names of the members in `waiting_for` that have too little disk space to accept data.
     pub disk_full: Vec<String>,
+    /// The names of the members without which the change proceeds.
+    pub absent: Vec<String>,
 }
 
 impl ChangeProgress {
@@ -39,9 +42,14 @@ impl ChangeProgress {
         let current = |member: &Member| survey.status(member).filter(|status| status.record.epoch == record.epoch);
         // A member that lacks only a newer policy or cluster version has no layout change to finish.
         let has_layout = |own: &Record| own.is_stable() && own.layout == record.layout;
+        let is_done = |member: &Member| current(member).is_some_and(|status| status.is_done);
+        let skipped = record.active().filter(|member| record.is_absent(member.id) && !is_done(member));
+        let needed = record.indispensable(&skipped.map(|member| member.id).collect_tree());
+        let is_spared = |member: &Member| record.is_absent(member.id) && !needed.contains(&member.id);
         let is_awaited = |member: &&Member| match record.is_stable() {
+            _ if is_spared(member) => false,
             true => survey.status(member).is_some_and(|status| !status.is_retired && !has_layout(&status.record)),
-            false => !current(member).is_some_and(|status| status.is_done),
+            false => !is_done(member),
         };
         let waiting_for: Vec<String> = record.active().filter(is_awaited).map(|member| member.name.clone()).collect();
         if record.is_stable() && waiting_for.is_empty() {
@@ -61,7 +69,8 @@ impl ChangeProgress {
         let full = record.active().filter(|member| waiting_for.contains(&member.name) && survey.is_disk_full(member));
         let disk_full: Vec<String> = full.map(|member| member.name.clone()).collect();
         let estimates = statuses().filter(|status| status.partitions_left > 0).map(|status| status.time_left_ms);
-        let estimates = estimates.collect::<Option<Vec<u64>>>().filter(|_| down.is_empty() && disk_full.is_empty());
+        let is_stalled = !disk_full.is_empty() || down.iter().any(|name| waiting_for.contains(name));
+        let estimates = estimates.collect::<Option<Vec<u64>>>().filter(|_| !is_stalled);
         Some(Self {
             phase: record.phase(),
             target: record.target().version + u64::from(record.change.is_none() && !record.is_stable()),
@@ -71,7 +80,13 @@ impl ChangeProgress {
             waiting_for,
             down,
             disk_full,
+            absent: record.active().filter(|member| is_spared(member)).map(|member| member.name.clone()).collect(),
         })
+    }
+
+    /// Returns the names of the members that are down, and for which the change waits.
+    pub(crate) fn awaited_down(&self) -> Vec<&str> {
+        self.down.iter().filter(|name| self.waiting_for.contains(name)).map(String::as_str).collect()
     }
 
     /// Returns the name of the phase, or of the step before or after the phases.
@@ -95,6 +110,9 @@ impl fmt::Display for ChangeProgress {
             (false, true) => format!("{name} (disk full)"),
             (false, false) => name.clone(),
         };
+        if !self.absent.is_empty() {
+            write!(out, ", without {}", self.absent.join(", "))?;
+        }
         match self.waiting_for.iter().map(name).collect::<Vec<_>>() {
             names if names.is_empty() => Ok(()),
             names => write!(out, ", waiting for {}", names.join(", ")),

@@ -79,7 +79,12 @@ impl Survey {
         let record = &self.record;
         let is_idle = |status: &ControlStatus| status.partitions_left == 0 && record.phase() != Some(Phase::Release);
         let lacks_vote = |status: &ControlStatus| {
-            record.epoch > 0 && status.record.epoch == record.epoch && is_idle(status) && !status.is_done
+            // Beside an absent member, a node can also be waiting for that member's writes.
+            (record.attendance.absent.is_empty() || record.is_stable() && !record.is_absent(status.member.id))
+                && record.epoch > 0
+                && status.record.epoch == record.epoch
+                && is_idle(status)
+                && !status.is_done
         };
         let voters = record.voters().filter_map(|node| record.layout.member(node));
         voters.filter(|member| self.status(member).is_some_and(lacks_vote)).map(|member| member.name.clone()).collect()

@@ -130,11 +130,14 @@ pub(in crate::cli) enum LayoutVerb {
         #[command(flatten)]
         step: StepArgs,
     },
-    /// Declare a stopped member dead; the others restore its copies from theirs
+    /// Declare stopped members dead; the others restore their copies, if they have the space
     Evict {
-        /// Name of the member
-        #[arg(value_name = "NAME")]
-        name: String,
+        /// Names of the members
+        #[arg(value_name = "NAME", required = true)]
+        names: Vec<String>,
+        /// Build on this earlier plan, so that both become one change
+        #[arg(long, value_name = "HASH")]
+        plan: Option<PlanHash>,
         /// Evict the member even if it may hold the only copies of acknowledged writes
         #[arg(long)]
         accept_data_loss: bool,

@@ -126,7 +126,7 @@ pub(super) async fn run(
     let Restored { cluster, client, download, catch_up } =
         restore(target, manifest, inventories, options, slot).await?;
     let view = View::new(Arc::new(manifest.layout.clone()));
-    let expected = Expected::of(&view, inventories);
+    let expected = Expected::of(&view, manifest.phase, inventories);
     let keys = read_everything(&client, scratch, quiet).await?;
     client.close();
     if !expected.keys.contains(&keys) {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::cli::render;
 use crate::host::backup::Manifest;
 use crate::net::entropy;
-use crate::wire::backup::{BackupSummary, Listing, PruneReport};
+use crate::wire::backup::{BackupSummary, Listing, OTHER_LAYOUT, PruneReport};
 
 /// Returns the time since the backup began. Writes that were acknowledged since then may be missing from it.
 pub(super) fn age(summary: &BackupSummary) -> Duration {
@@ -64,7 +64,11 @@ pub(super) fn listing(listing: &Listing) -> String {
             Manifest::time_text(summary.began_ms),
             render::duration(age(summary)),
             state(summary).to_owned(),
-            format!("{}/{}", summary.members, summary.members as usize + summary.missing.len()),
+            format!(
+                "{}/{}",
+                summary.members,
+                summary.members as usize + summary.missing.iter().filter(|(name, _)| name != OTHER_LAYOUT).count()
+            ),
             render::bytes(summary.bytes),
             render::bytes(summary.uploaded_bytes),
             summary.cluster.clone(),

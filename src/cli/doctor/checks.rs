@@ -16,8 +16,8 @@ use crate::ring::capability::Capability;
 use crate::ring::record::FIRST_VERSION;
 use crate::wire::admin::ControlStatus;
 use crate::wire::counters::{
-    DEFAULT_USER_OPEN, DUPLICATE_NODE, PACKET_LOSS, SETTING_HASH, SUSPECT_SECRETS, UNKNOWN_COMMAND,
-    UNSUPPORTED_COMMANDS,
+    DEFAULT_USER_OPEN, DUPLICATE_NODE, PACKET_LOSS, PARTITIONS_REPAIRED, SETTING_HASH, SUSPECT_SECRETS,
+    UNKNOWN_COMMAND, UNSUPPORTED_COMMANDS,
 };
 use crate::wire::resources::{Encryption, Resources};
 use crate::wire::status::{
@@ -229,6 +229,11 @@ fn disks(probed: &Probed) -> Check {
             let problem = format!("{name} has {} not responding", counted(read(LANES_SILENT), "lane"));
             findings.push(Finding::failure(problem, "Check whether its disk hangs or its CPUs are saturated."));
         }
+        if read(PARTITIONS_REPAIRED) > 0 {
+            let partitions = counted(read(PARTITIONS_REPAIRED), "damaged partition");
+            let advice = "The node copies them by itself. Check its disk, and replace the disk if this recurs.";
+            findings.push(Finding::warning(format!("{name} deleted {partitions} when it started"), advice));
+        }
         if read(DISK_LOW) > 0 {
             let problem = format!("{name} refuses writes: it has {free} free and needs {needed}");
             findings.push(Finding::failure(problem, ADD_SPACE));
@@ -376,9 +381,9 @@ fn replication(probed: &Probed) -> Check {
     if let Ok(survey) = &probed.survey
         && let Some(problem) = survey.missing_copies()
     {
-        let advice = match survey.record.is_stable() && survey.down().is_empty() {
+        let advice = match survey.record.is_stable() {
             true => "Start more nodes with `join`, and add them with `tidewater layout add`.",
-            false => "Add nodes once every member runs and the layout change has ended.",
+            false => "Add nodes once the layout change has ended.",
         };
         findings.push(Finding::failure(problem, advice));
     }
@@ -461,10 +466,10 @@ fn layout(probed: &Probed) -> Check {
     let finding = match &probed.survey {
         Ok(survey) => ChangeProgress::of(survey).map(|progress| {
             let problem = format!("changing to layout {}: {progress}", progress.target);
-            match survey.record.is_stable() || progress.down.is_empty() {
+            match survey.record.is_stable() || progress.awaited_down().is_empty() {
                 true => Finding::warning(problem, "Follow the change with `tidewater layout show`."),
                 false => {
-                    let (down, remedy) = (progress.down.join(", "), remedy_for_loss(probed));
+                    let (down, remedy) = (progress.awaited_down().join(", "), remedy_for_loss(probed));
                     Finding::failure(problem, format!("Start {down}; if a node is lost for good, {remedy}."))
                 }
             }

@@ -99,19 +99,17 @@ impl Session {
                 self.note("The change is aborted. The cluster returns to its previous layout.")?;
                 self.follow(None, &step.wait).await
             }
-            LayoutVerb::Evict { name, accept_data_loss, step } => {
-                let command = Operator::evict_command(&survey, &name, accept_data_loss)?;
-                let mut consequence = format!(
-                    "Evicting {name} loses any write that only {name} holds, and {name} can return only with an empty data \
-                     directory."
+            LayoutVerb::Evict { names, plan, accept_data_loss, step } => {
+                let eviction = self.operator.plan_eviction(&survey, &names, plan, accept_data_loss).await?;
+                let names = names.join(", ");
+                let consequence = format!(
+                    "Evicting {names} loses any write that no other member holds. An evicted node can return only with an \
+                     empty data directory.\n{}",
+                    plan::consequences(&eviction.plan)
                 );
-                if let Ok(after) = survey.record.after(&command, |_| false) {
-                    consequence
-                        .extend(after.unmet_policies(after.target()).iter().map(|unmet| format!("\nWarning: {unmet}")));
-                }
                 confirm(&consequence, step.yes)?;
-                self.operator.run(&survey, command).await?;
-                self.note(&format!("{name} is evicted. The cluster removes it from the layout."))?;
+                self.operator.evict(&survey, eviction).await?;
+                self.note(&format!("Evicted {names}. The cluster restores the copies on the other members."))?;
                 self.follow(None, &step.wait).await
             }
         }

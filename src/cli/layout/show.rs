@@ -83,7 +83,13 @@ pub(super) fn text(survey: &Survey) -> String {
         table.push(cells);
     }
     let _ = write!(text, "\n{}", columns(&table));
-    if let Some(ChangeProgress { down, disk_full, .. }) = &progress {
+    let absent: Vec<&str> = record.active().filter(|it| record.is_absent(it.id)).map(|it| it.name.as_str()).collect();
+    if !absent.is_empty() {
+        let _ =
+            writeln!(text, "\nAbsent: {}. Each takes part again by itself once it has caught up.", absent.join(", "));
+    }
+    if let Some(progress @ ChangeProgress { disk_full, .. }) = &progress {
+        let down = progress.awaited_down();
         let abort =
             if record.phase().is_some_and(|phase| phase < Phase::Switch) { ", or abort the change" } else { "" };
         if !down.is_empty() {
@@ -94,6 +100,12 @@ pub(super) fn text(survey: &Survey) -> String {
             let full = disk_full.join(", ");
             let _ = writeln!(text, "\nThe change waits for disk space on {full}. Free some space there{abort}.");
         }
+    }
+    if record.is_stable() && !record.evicted.is_empty() {
+        let _ = writeln!(
+            text,
+            "\nAn evicted member's copies are missing. Repeat `tidewater layout evict` to restore them."
+        );
     }
     if let Some(shortfall) = layout.shortfall().filter(|_| record.is_stable()) {
         let _ = writeln!(text, "\nWarning: {shortfall}");
@@ -121,6 +133,9 @@ fn node_progress(record: &Record, status: &ControlStatus) -> String {
         ControlStatus { copies_left: 1.., .. } => {
             format!("handing over {}", counted(status.copies_left.into(), "partition"))
         }
+        _ if record.phase().is_some_and(|phase| phase < Phase::Switch) && !record.attendance.absent.is_empty() => {
+            "finishing earlier requests or, after a crash, waiting for an absent owner".into()
+        }
         _ => "finishing earlier requests and hints".into(),
     }
 }
@@ -139,7 +154,7 @@ pub(super) fn json(survey: &Survey) -> Value {
         });
         let figures = json!({
             "role": row.role, "up": row.is_up, "partitions": row.partitions, "partitions_after": row.partitions_after,
-            "progress": progress,
+            "progress": progress, "absent": record.is_absent(row.member.id),
         });
         member_json(row.member, figures)
     };

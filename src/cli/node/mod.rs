@@ -7,6 +7,7 @@ mod listen;
 mod log_reload;
 mod probe;
 mod reload;
+mod restart;
 mod systemd;
 
 use std::fmt::Write as _;
@@ -35,6 +36,7 @@ use super::{CliError, print};
 use crate::net::task;
 use launcher::Service;
 use log_reload::SettingsSource;
+use restart::{Ending, recorded_damage};
 
 /// Length of the TCP accept queue.
 const BACKLOG: u32 = 1_024;
@@ -75,10 +77,17 @@ pub fn run(mut args: NodeArgs) -> Result<ExitCode, CliError> {
     }
     let log = Log::start_as(&loaded.config.log.filter, extra.log_format)?;
     let source = SettingsSource { file: args.config, environment, overrides: args.overrides };
-    Ok(log.end(run_to_the_end(loaded, extra, source)))
+    let ending = run_to_the_end(loaded, extra, source);
+    let restarts = matches!(ending, Ok(Ending::Restart));
+    let code = log.end(ending.map(|ending| if let Ending::Exit(code) = ending { code } else { ExitCode::FAILURE }));
+    if restarts {
+        Err(CliError::io("cannot restart to repair the store")(restart::replace_process()))
+    } else {
+        Ok(code)
+    }
 }
 
-fn run_to_the_end(loaded: Loaded, extra: ExtraSettings, source: SettingsSource) -> Result<ExitCode, CliError> {
+fn run_to_the_end(loaded: Loaded, extra: ExtraSettings, source: SettingsSource) -> Result<Ending, CliError> {
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
@@ -97,8 +106,8 @@ fn covers(hosts: &[String], address: &str) -> bool {
     })
 }
 
-/// Runs the node until a stop signal arrives. Readiness is announced (PID file, systemd) once the listeners are open.
-async fn serve(mut loaded: Loaded, extra: ExtraSettings, source: SettingsSource) -> Result<ExitCode, CliError> {
+/// Runs the node until a stop signal arrives, or its store needs a repair. Readiness is announced (PID file, systemd) once the listeners are open.
+async fn serve(mut loaded: Loaded, extra: ExtraSettings, source: SettingsSource) -> Result<Ending, CliError> {
     // Installed before start-up, which can be slow. A signal received meanwhile takes effect after start-up, unless the
     // node is still waiting for the cluster record.
     let listen = |kind| signal(kind).map_err(CliError::io("cannot install signal handlers"));
@@ -118,7 +127,14 @@ async fn serve(mut loaded: Loaded, extra: ExtraSettings, source: SettingsSource)
             _ = terminate.recv() => {}
         }
     };
-    let node = start(config.clone(), extra, Service::new(source.clone()), stop()).await?;
+    let known_damage = recorded_damage(&data);
+    let node = match start(config.clone(), extra, Service::new(source.clone()), stop()).await {
+        Err(error) if recorded_damage(&data).is_some_and(|damage| Some(damage) != known_damage) => {
+            tracing::error!("{error}; restarting to repair the store");
+            return Ok(Ending::Restart);
+        }
+        started => started?,
+    };
     let ready = ReadyFile::write(&data).map_err(CliError::io(format!("cannot write to {}", data.display())))?;
     systemd::notify("STATUS=running");
     systemd::notify("READY=1");
@@ -132,16 +148,21 @@ async fn serve(mut loaded: Loaded, extra: ExtraSettings, source: SettingsSource)
         }
     };
     // The last three never finish. Dropping them here releases their handles, which would keep the store open.
+    let mut ending = Ending::Exit(ExitCode::SUCCESS);
     tokio::select! {
         () = stopping => {}
+        () = node.host.until_repairable() => ending = Ending::Restart,
         () = reload::watch(hangup, node.host.identity().clone(), tls_files, tls_contents) => {}
         () = limits_reload::watch(limits_hangup, source, config, node.host.handle().clone()) => {}
         () = systemd::feed_watchdog(node.host.handle().clone()) => {}
     }
-    tracing::info!("stopping");
+    tracing::info!("{}", if matches!(ending, Ending::Restart) { "restarting to repair the store" } else { "stopping" });
     drop(ready);
-    node.stop().await?;
-    Ok(ExitCode::SUCCESS)
+    match (node.stop().await, ending) {
+        // A store that has stopped cannot always be closed in order.
+        (_, Ending::Restart) => Ok(Ending::Restart),
+        (stopped, ending) => stopped.map(|()| ending),
+    }
 }
 
 /// A running node with its RESP and HTTP listeners.

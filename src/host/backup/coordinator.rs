@@ -18,10 +18,11 @@ use crate::data::id::{Incarnation, NodeId};
 use crate::host::clock;
 use crate::host::locks::lock;
 use crate::net::admin::AdminClient;
-use crate::node::backup::{Coverage, Inventory, check_record};
+use crate::node::backup::{Coverage, Inventory, check_record, late_phase};
 use crate::ring::capability::Capability;
 use crate::ring::layout::Member;
 use crate::ring::record::Record;
+use crate::ring::recovery::EPOCH_LEAP;
 use crate::ring::view::View;
 use crate::storage::folder::format_at;
 use crate::wire::admin::{AdminReply, AdminRequest};
@@ -41,6 +42,9 @@ const JOBS_MAX: usize = 16;
 const WRITERS_MAX: usize = 64;
 /// The most times that the lock may lapse while the manifest is being written.
 const LAPSES_MAX: u32 = 5;
+
+/// How often a backup is attempted if the cluster record changes during each attempt.
+const ATTEMPTS_MAX: u32 = 8;
 
 impl Service {
     /// Registers a backup for the caller to pass to [`Service::run_job`]. Fails if this node already coordinates one.
@@ -65,7 +69,15 @@ impl Service {
     /// failure, provided that the backup still holds the target's lock.
     pub(super) async fn run_job(self: Arc<Self>, id: String, prunes: bool) -> bool {
         tracing::info!(backup = id, "starting a backup");
-        let outcome = self.lock_and_back_up(&id, prunes).await;
+        let mut attempts = 1..;
+        let outcome = loop {
+            let epoch = self.record().epoch;
+            let outcome = self.lock_and_back_up(&id, prunes).await;
+            // All checkpoints must have one epoch, and the phases of a layout change can follow each other quickly.
+            if outcome.is_ok() || self.record().epoch == epoch || attempts.next() >= Some(ATTEMPTS_MAX) {
+                break outcome;
+            }
+        };
         match &outcome {
             Ok(BackupSummary { bytes, uploaded_bytes, missing, .. }) if missing.is_empty() => {
                 tracing::info!(backup = id, bytes, uploaded_bytes, "the backup is complete");
@@ -148,24 +160,28 @@ impl Job<'_> {
             None => BackupStep::Begin { member: member.name.clone(), origin, epoch },
         };
         let (mut missing, mut failure) = (BTreeMap::new(), None);
-        for (member, answer) in layout.members.iter().zip(self.ask_all(&layout.members, begin).await) {
+        let (asked, evicted): (Vec<Member>, Vec<Member>) =
+            layout.members.iter().cloned().partition(|member| self.record.is_active(member.id));
+        missing.extend(evicted.into_iter().map(|member| (member.name, "it is evicted".to_owned())));
+        for (member, answer) in asked.iter().zip(self.ask_all(&asked, begin).await) {
             match answer {
                 Answer::Status(MemberStatus::Unavailable(why)) | Answer::NoReply(why) => {
                     missing.insert(member.name.clone(), why);
                 }
                 Answer::Status(_) => taking_part.push(member.clone()),
+                Answer::Failed(why) if self.record.is_absent(member.id) => _ = missing.insert(member.name.clone(), why),
                 Answer::Failed(why) => failure = Some(BackupError(format!("{}: {why}", member.name))),
             }
         }
         failure.map_or(Ok(()), Err)?;
-        let no_majority = |partitions: u32| {
+        let too_few = |partitions: u32| {
             let missing: String = missing.iter().map(|(name, why)| format!("; {name} is missing: {why}")).collect();
-            BackupError(format!("{partitions} partitions lack a majority of owners that are up and in sync{missing}"))
+            BackupError(format!("{partitions} partitions have too few owners that are up and in sync{missing}"))
         };
         // Fail before the upload if too few members are up.
-        let view = View::new(Arc::new(layout.clone()));
+        let view = View::of_record(&self.record);
         let is_taking_part = |node, _| taking_part.iter().any(|member| member.id == node);
-        Coverage::check_majorities(&view, is_taking_part).map_err(no_majority)?;
+        Coverage::check_new(&view, is_taking_part).map_err(too_few)?;
         // The uploads continue while the lock has lapsed. `publish` notices if a pruning has deleted any of them.
         let mut members = tokio::select! {
             members = self.collect(taking_part) => members?,
@@ -177,7 +193,7 @@ impl Job<'_> {
         for (name, files) in &members {
             inventories.insert(NodeId::from_name(name), load_inventory(&self.target, files, layout.partitions).await?);
         }
-        let coverage = Coverage::of(&view, &inventories).map_err(no_majority)?;
+        let coverage = Coverage::of(&view, &inventories).map_err(too_few)?;
         for member in taking_part.iter().filter(|member| !coverage.included.contains(&member.id)) {
             members.remove(&member.name);
             missing.insert(member.name.clone(), "the other members have fenced it".to_owned());
@@ -202,8 +218,9 @@ impl Job<'_> {
             policies: self.record.policies.clone(),
             notified: self.record.notified,
             levels: self.record.levels.clone().into_iter().collect(),
-            // During a change, nodes outside a circle may hold its writes. The restored cluster must then ask every member.
-            fallbacks: if self.record.is_stable() { self.record.fallbacks } else { Default::default() },
+            // During a change or an absence, nodes outside a circle may hold its writes. The restored cluster must then ask every member.
+            fallbacks: if view.has_other_layouts() { Default::default() } else { self.record.fallbacks },
+            phase: late_phase(&self.record),
         };
         publish(&self.target, lock, &manifest).await?;
         Ok(manifest)
@@ -263,6 +280,14 @@ impl Job<'_> {
         let writers: BTreeSet<Incarnation> = inventories.values().flat_map(writers).collect_tree();
         let catalog = Catalog::load(&self.target).await?;
         let series = catalog.series_of(self.record.origin, &self.service.cluster, &writers);
+        let is_later = |other: &&Manifest| other.recoveries() > self.record.epoch / EPOCH_LEAP;
+        if let Some(later) = catalog.manifests.iter().filter(|other| Some(&*other.series) == series).find(is_later) {
+            return Err(BackupError(format!(
+                "the backup {} shows that other members have recovered the cluster without this node; stop this node, and see \
+                 docs/recovery.md",
+                later.id
+            )));
+        }
         let series = series.map_or_else(|| format!("{:08x}", clock::random_u64() as u32), str::to_owned);
         Ok((series, writers.into_iter().take(WRITERS_MAX).collect_tree()))
     }

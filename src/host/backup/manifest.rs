@@ -21,9 +21,11 @@ use crate::ring::capability::Capability;
 use crate::ring::circle::Fallbacks;
 use crate::ring::layout::Layout;
 use crate::ring::policy::{self, Policy};
-use crate::ring::record::{LATEST_VERSION, PROVENANCE_VERSION, Record};
+use crate::ring::record::{LATEST_VERSION, PROVENANCE_VERSION, Phase, Record};
+use crate::ring::recovery::EPOCH_LEAP;
+use crate::ring::view::View;
 use crate::storage::folder::{FORMAT_WITH_PROVENANCE, format_at};
-use crate::wire::backup::{BackupFile, BackupSummary, MemberFiles};
+use crate::wire::backup::{BackupFile, BackupSummary, MemberFiles, OTHER_LAYOUT};
 use crate::wire::codec::MESSAGE_BYTES_MAX;
 
 /// The version of the manifest and inventory formats.
@@ -68,6 +70,9 @@ pub(crate) struct Manifest {
     pub encryption: Option<Encryption>,
     #[serde(default, skip_serializing_if = "Notified::is_empty")]
     pub notified: Notified,
+    /// The phase of the layout change that makes the backup partial, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub phase: Option<Phase>,
 }
 
 /// The size limits set on the backup's coordinator. A restored node needs them to serve the largest keys and values.
@@ -170,7 +175,17 @@ impl Manifest {
     }
 
     pub(super) fn is_complete(&self) -> bool {
-        self.missing.is_empty()
+        self.missing.is_empty() && self.phase.is_none()
+    }
+
+    /// Returns the view by which the backup's checkpoints are judged.
+    pub(super) fn view(&self) -> View {
+        View::of_record(&Record { version: self.cluster_version, ..Record::first(self.layout.clone()) })
+    }
+
+    /// Returns how many recoveries the cluster had gone through. Members that a recovery has given up stay behind in this count.
+    pub(super) fn recoveries(&self) -> u64 {
+        self.epoch / EPOCH_LEAP
     }
 
     /// Returns the size of one member's checkpoint, which is 0 for a missing member.
@@ -184,6 +199,7 @@ impl Manifest {
     }
 
     pub(crate) fn summary(&self) -> BackupSummary {
+        let in_change = |phase: Phase| (OTHER_LAYOUT.to_owned(), format!("a change was in phase {}", phase.name()));
         BackupSummary {
             id: self.id.clone(),
             cluster: self.cluster.clone(),
@@ -191,7 +207,7 @@ impl Manifest {
             began_ms: self.began_ms,
             duration_ms: self.duration_ms,
             members: self.members.len() as u32,
-            missing: self.missing.clone().into_iter().collect(),
+            missing: self.missing.clone().into_iter().chain(self.phase.map(in_change)).collect(),
             bytes: self.files().fold(0, |sum, file| file.bytes.saturating_add(sum)),
             uploaded_bytes: self.members.values().fold(0, |sum, member| member.uploaded_bytes.saturating_add(sum)),
         }

@@ -98,8 +98,10 @@ impl Service {
         if let Some(cause) = self.handle.fenced() {
             return Ok(MemberStatus::Unavailable(cause));
         }
+        if let Err(BackupError(why)) = self.check_disk() {
+            return Ok(MemberStatus::Unavailable(why));
+        }
         self.check_epoch(epoch)?;
-        self.check_disk()?;
         if key_id != self.settings.cipher.as_ref().map(Cipher::key_id) {
             return Err(BackupError::new("backup.key_file or backup.recipients differs from the coordinator's"));
         }

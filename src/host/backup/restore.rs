@@ -8,9 +8,10 @@ use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
 use super::objects::ReadError;
 use super::{BackupError, Manifest, Target, blocking, objects, open_read_only};
+use crate::data::id::NodeId;
 use crate::net::admin::AdminClient;
 use crate::net::tls::Identity;
-use crate::node::backup::restore_batch;
+use crate::node::backup::{co_owner_batch, restore_batch};
 use crate::ring::record::Record;
 use crate::storage::folder::RestoreFolder;
 use crate::wire::admin::{AdminReply, AdminRequest};
@@ -48,7 +49,7 @@ pub(crate) async fn restore_member(
     let member = manifest.members.get(name);
     let names: Vec<&str> = member.iter().flat_map(|member| &member.files).map(|file| file.name.as_str()).collect();
     let folder = RestoreFolder::begin(data, &names)?;
-    let (store_path, record) = (folder.store_path(), record.clone());
+    let (store_path, record, me) = (folder.store_path(), record.clone(), NodeId::from_name(name));
     if let Some(member) = member {
         download_member(target, member, &store_path, advance).await.map_err(|error| match error {
             ReadError::Damaged(why) if manifest.layout.replicas > 1 && manifest.members.len() > 1 => BackupError(format!(
@@ -62,6 +63,7 @@ pub(crate) async fn restore_member(
     }
     blocking(move || {
         let store = crate::host::open_store(&store_path, STORE_BYTES)?;
+        store.commit(&co_owner_batch(&*store, me)?, true)?;
         store.commit(&restore_batch(&*store, record)?, true)?;
         Ok(store.flush()?)
     })

@@ -4,14 +4,12 @@
 //! damaged members could each rely on the other's data.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use super::objects::{self, ReadError};
 use super::verify::load_inventory;
 use super::{BackupError, Manifest, Target};
 use crate::data::id::NodeId;
 use crate::node::backup::Coverage;
-use crate::ring::view::View;
 
 /// Returns `manifest` with its damaged members marked as missing. Fails if the intact members may lack a write that a
 /// majority of its owners acknowledged. `advance` receives the number of bytes of each step.
@@ -38,9 +36,9 @@ pub(crate) async fn without_damaged_members(
     for (name, member) in &intact.members {
         inventories.insert(NodeId::from_name(name), load_inventory(target, member, manifest.layout.partitions).await?);
     }
-    match Coverage::partitions_at_risk(&View::new(Arc::new(manifest.layout.clone())), &inventories) {
-        0 => Ok(intact),
-        partitions => {
+    match Coverage::check_checkpoints(&manifest.view(), &inventories) {
+        Ok(()) => Ok(intact),
+        Err(partitions) => {
             let causes: Vec<String> =
                 intact.missing.iter().map(|(name, why)| format!("{name}: {}", why.escape_debug())).collect();
             Err(BackupError(format!(

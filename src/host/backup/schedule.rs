@@ -12,6 +12,7 @@ use super::service::Service;
 use super::{BackupError, Catalog, Manifest, Target};
 use crate::host::clock;
 use crate::node::backup::LAST_BACKUP_KEY;
+use crate::ring::recovery::EPOCH_LEAP;
 use crate::storage::{Batch, Space, Storage, StoreError};
 
 const TICK: Duration = Duration::from_millis(500);
@@ -110,9 +111,11 @@ impl Service {
 
     /// Returns the start of this cluster's newest backup in the target.
     async fn newest_backup_ms(&self, must_be_complete: bool) -> Result<Option<u64>, BackupError> {
-        let (target, origin) = (Target::open(&self.settings).await?, self.record().origin);
+        let (target, record) = (Target::open(&self.settings).await?, self.record());
         let is_wanted = |manifest: &Manifest| {
-            (manifest.origin, &manifest.cluster) == (origin, &self.cluster)
+            (manifest.origin, &manifest.cluster) == (record.origin, &self.cluster)
+                // The members that a recovery has given up may still be writing backups, which lack this cluster's writes.
+                && manifest.recoveries() >= record.epoch / EPOCH_LEAP
                 && (manifest.is_complete() || !must_be_complete)
                 && manifest.began_ms <= clock::wall_ms() + AHEAD_MS_MAX
         };

@@ -83,6 +83,7 @@ fn manifest(second: u64, file: BackupFile, inventory: BackupFile) -> Manifest {
         encryption: None,
         fallbacks: Default::default(),
         notified: Default::default(),
+        phase: None,
         layout: layout(1, &["a"]),
         limits: SizeLimits { key_bytes_max: 1, value_bytes_max: 1, frame_bytes_max: 1 },
         writers: [Incarnation(1)].into(),

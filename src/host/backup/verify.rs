@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
-use std::sync::Arc;
 
 use super::objects::{self, encrypted_size_problem, size_problem};
 use super::restore::download_member;
@@ -78,12 +77,10 @@ pub(crate) async fn load_inventories(
     for (name, member) in &manifest.members {
         inventories.insert(NodeId::from_name(name), load_inventory(target, member, manifest.layout.partitions).await?);
     }
-    match Coverage::of(&View::new(Arc::new(manifest.layout.clone())), &inventories) {
+    match Coverage::of(&manifest.view(), &inventories) {
         Ok(coverage) if coverage.included.len() == inventories.len() => Ok(inventories),
         Ok(_) => Err(BackupError::new("the backup contains the store of a fenced member")),
-        Err(partitions) => {
-            Err(BackupError(format!("the backup lacks a majority of the owners of {partitions} partitions")))
-        }
+        Err(partitions) => Err(BackupError(format!("the backup has too few of the owners of {partitions} partitions"))),
     }
 }
 

@@ -10,12 +10,13 @@ use tokio::task::JoinHandle;
 
 use super::port::{AdminCaller, Submitter};
 use super::witness;
-use crate::data::id::Partition;
+use crate::data::id::{Partition, StoreId};
 use crate::host::clock;
 use crate::host::handle::Handle;
 use crate::host::incarnation::confirm_dots;
 use crate::host::launcher::Launcher;
 use crate::host::options::{HostSettings, NodeConfig};
+use crate::host::repair;
 use crate::host::shared::LaneShared;
 use crate::net::link::Link;
 use crate::net::tls::Role;
@@ -40,6 +41,7 @@ pub(super) struct AdminTask {
     shared: Arc<LaneShared>,
     /// This node as its configuration describes it.
     member: Member,
+    store: StoreId,
     /// The placement hash of the layout with which this node would start after losing its disk, unless it has `join`.
     configured_hash: Option<u64>,
     launcher: Arc<dyn Launcher>,
@@ -56,11 +58,12 @@ impl AdminTask {
         launcher: Arc<dyn Launcher>,
         handle: Handle,
         shared: Arc<LaneShared>,
+        store: StoreId,
     ) -> Self {
         let member =
             settings.member.as_ref().or(config.member()).expect("a valid configuration lists its own node").clone();
         let configured_hash = config.first_layout().filter(|_| settings.join.is_empty()).map(Layout::hash);
-        Self { handle, shared, member, configured_hash, launcher, join_check: None, staged: VecDeque::new() }
+        Self { handle, shared, member, store, configured_hash, launcher, join_check: None, staged: VecDeque::new() }
     }
 
     pub(super) async fn run(
@@ -83,6 +86,7 @@ impl AdminTask {
             AdminRequest::Stage { .. } | AdminRequest::Run(_) if !caller.link.is_admin() => AdminReply::NotAdmin,
             AdminRequest::Status => AdminReply::Status(Box::new(self.status(&caller.link).await)),
             AdminRequest::Hints => self.hints().await,
+            AdminRequest::Store => AdminReply::Store(self.store),
             AdminRequest::Sizes => AdminReply::Sizes(self.sizes().await),
             AdminRequest::Stage { hash, layout } => self.stage(hash, layout),
             AdminRequest::Staged { hash } => AdminReply::Staged(
@@ -102,6 +106,10 @@ impl AdminTask {
             }
             AdminRequest::ConfirmDots(claim) => confirm_dots(&self.handle, &self.shared, &caller.link, claim).await,
             AdminRequest::Successor(store) => witness::answer(&self.handle, &self.shared, &caller.link, store).await,
+            AdminRequest::CheckCopies(asked) => {
+                let check = repair::check_copies(self.handle.clone(), self.shared.clone(), caller.link.clone(), asked);
+                return drop(crate::net::task::spawn(async move { caller.reply(check.await) }));
+            }
             AdminRequest::Backup(request) => {
                 let link = caller.link.clone();
                 return self.handle.control().backups().ask(&self.handle, &link, request, |reply| caller.reply(reply));
@@ -167,6 +175,9 @@ impl AdminTask {
         // An earlier command line cannot decode these fields. A joining node stores the record, so it gets all of it.
         if link.peer().role() == Role::Client {
             (record.fallbacks, record.notified) = (Fallbacks::All, Default::default());
+            if !link.protocol().has(Capability::Absences) {
+                record.attendance = Default::default();
+            }
             if !link.protocol().has(Capability::LevelPolicies) {
                 record.levels.clear();
             }

@@ -48,6 +48,7 @@ fn record() -> Record {
         salt: 0,
         fallbacks: Default::default(),
         notified: Default::default(),
+        attendance: Default::default(),
     }
 }
 

@@ -75,8 +75,9 @@ impl ControlTasks {
     ) -> Self {
         let ControlInputs { messages, requests, commands } = inputs;
         let [(stop_control, control_stopped), (stop_admin, admin_stopped)] = [(); 2].map(|()| oneshot::channel());
+        let store = age.id;
         let control = task::ControlTask::new(config, state, handle.clone(), shared.clone(), folder, age);
-        let admin = admin::AdminTask::new(config, settings, launcher, handle.clone(), shared.clone());
+        let admin = admin::AdminTask::new(config, settings, launcher, handle.clone(), shared.clone(), store);
         let tasks =
             [spawn(control.run(messages, commands, control_stopped)), spawn(admin.run(requests, admin_stopped))];
         let mut watcher = JoinSet::new();

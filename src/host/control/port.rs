@@ -110,6 +110,8 @@ pub(in crate::host) struct ControlPort {
     commands: mpsc::Sender<(Submitter, Command)>,
     /// The latest epoch with which the shards of all members that are up are known to work.
     pub(super) common_epoch: AtomicU64,
+    /// The number of damaged partitions that this node deleted when it started.
+    pub(in crate::host) partitions_repaired: AtomicU64,
     /// The peers that get this node's epoch at the next tick. Only recently linked peers are added, so it stays small.
     to_greet: Mutex<BTreeSet<NodeId>>,
     /// Each lane's progress as of its latest commit.
@@ -132,6 +134,7 @@ impl ControlPort {
             requests: request_sender,
             commands: command_sender,
             common_epoch: AtomicU64::new(0),
+            partitions_repaired: AtomicU64::new(0),
             to_greet: Mutex::default(),
             progress: (0..lanes).map(|_| Mutex::default()).collect(),
             page_bytes: AtomicU64::new(0),
@@ -211,16 +214,7 @@ impl ControlPort {
 
     /// Returns the sum of the lanes' progress in `epoch`. A lane that is in another epoch is not done.
     pub(in crate::host) fn progress(&self, epoch: u64) -> Progress {
-        let mut sum = Progress { epoch, is_done: true, ..Progress::default() };
-        for lane in self.progress.iter().map(|lane| *lock(lane)) {
-            sum.is_done &= lane.is_done && lane.epoch == epoch;
-            if lane.epoch == epoch {
-                sum.partitions += lane.partitions;
-                sum.partitions_left += lane.partitions_left;
-                sum.copies_left += lane.copies_left;
-            }
-        }
-        sum
+        Progress::of_node(epoch, self.progress.iter().map(|lane| lock(lane).clone()))
     }
 
     /// Counts a received page of a bulk transfer.

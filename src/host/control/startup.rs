@@ -8,6 +8,7 @@
 //! | no record and no data | both | that record, or the one of epoch 0 once `[layout]`'s members and those addresses have none |
 
 use super::seeds::find_record;
+use crate::data::id::StoreId;
 use crate::data::id::hash64;
 use crate::host::HostError;
 use crate::host::launcher::Launcher;
@@ -20,6 +21,7 @@ use crate::storage::{DataFolder, Space, Storage, StoreError};
 
 /// How new a node's store is.
 pub(in crate::host) struct StoreAge {
+    pub id: StoreId,
     /// True if this process has created the data directory.
     pub is_first_start: bool,
     /// True if the store has a valid [`FounderMark`].

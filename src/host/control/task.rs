@@ -13,7 +13,7 @@ use super::startup::{StoreAge, is_store_empty, store_state};
 use super::{RETIRED, SUPERSEDED, refused};
 use crate::data::choices::Rule;
 use crate::data::collect::CollectTree;
-use crate::data::id::NodeId;
+use crate::data::id::{NodeId, StoreId};
 use crate::host::clock;
 use crate::host::handle::Handle;
 use crate::host::options::NodeConfig;
@@ -24,7 +24,7 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::ring::capability::Capability;
 use crate::ring::circle::Fallbacks;
 use crate::ring::layout::Layout;
-use crate::ring::record::{Command, CommandError, LATEST_VERSION, Record};
+use crate::ring::record::{Command, CommandError, LATEST_VERSION, Record, Transition};
 use crate::storage::{DataFolder, StoreError};
 use crate::wire::control::ControlMessage;
 use crate::wire::frame::Class;
@@ -37,6 +37,8 @@ pub(super) struct ControlTask {
     folder: Arc<DataFolder>,
     /// The layout in the configuration file, if there is one.
     configured: Option<Layout>,
+    /// The ID of this node's store, and its maximum downtime in microseconds.
+    own: (StoreId, u64),
     /// True if this process has created the data directory.
     is_first_start: bool,
     /// The client that waits for the outcome of the command in progress.
@@ -52,10 +54,11 @@ impl ControlTask {
         handle: Handle,
         shared: Arc<LaneShared>,
         folder: Arc<DataFolder>,
-        StoreAge { is_first_start, is_founder, was_superseded, is_new_cluster }: StoreAge,
+        StoreAge { id, is_first_start, is_founder, was_superseded, is_new_cluster }: StoreAge,
     ) -> Self {
         let configured = config.first_layout().cloned();
-        let control = new_control(handle.me(), state, configured.clone()).with_founder_mark(is_founder);
+        let own = (id, config.horizon_ms * 1_000);
+        let control = new_control(handle.me(), own, state, configured.clone()).with_founder_mark(is_founder);
         // A new store lacks the table of users until its node has reached the cluster.
         let control = control.with_empty_store(!handle.access().has_all_users());
         let control = if is_new_cluster { control } else { control.with_listening(was_superseded) };
@@ -69,7 +72,7 @@ impl ControlTask {
             handle.trust_record();
         }
         let (caller, inquiry) = (None, JoinSet::new());
-        let task = Self { control, handle, shared, folder, configured, is_first_start, caller, inquiry };
+        let task = Self { control, handle, shared, folder, configured, own, is_first_start, caller, inquiry };
         task.apply_record();
         task
     }
@@ -123,7 +126,9 @@ impl ControlTask {
         }
         let (port, epoch) = (self.handle.control(), self.control.record().epoch);
         let up = self.handle.view().up_members().map(|member| member.id).collect_tree();
-        let finished = port.progress(epoch).is_done.then_some(epoch);
+        let progress = port.progress(epoch);
+        let finished = progress.is_done.then_some(epoch);
+        self.control.observe(progress);
         self.control.tick(clock::mono_us(), up, finished, out);
         for peer in port.take_peers_to_greet() {
             self.control.greet(peer, out);
@@ -204,7 +209,7 @@ impl ControlTask {
             && self.shared.run_blocking("reading the store", is_store_empty).await?
         {
             state.is_retired = false;
-            self.control = new_control(self.handle.me(), state.clone(), self.configured.clone());
+            self.control = new_control(self.handle.me(), self.own, state.clone(), self.configured.clone());
         }
         let is_new = state.record.revision() != before.revision();
         if state.record.version < before.version {
@@ -248,9 +253,16 @@ impl ControlTask {
     }
 }
 
-fn new_control(me: NodeId, state: ControlState, configured: Option<Layout>) -> Control {
+fn new_control(
+    me: NodeId,
+    (store, horizon_us): (StoreId, u64),
+    state: ControlState,
+    configured: Option<Layout>,
+) -> Control {
     Control::new(me, state, clock::random_u64(), InjectedBug::default())
         .with_configured_layout(configured)
+        .with_store(store)
+        .with_horizon(horizon_us)
         .with_salt(clock::random_u64().max(1))
 }
 
@@ -259,8 +271,14 @@ fn describe_record(record: &Record) -> String {
     if let Some(change) = &record.change {
         text += &format!(", in phase {} of a change with {}", change.phase.name(), describe_layout(&change.other));
     }
-    let evicted = record.members().filter(|member| record.evicted.contains(&member.id));
-    evicted.fold(text, |text, member| format!("{text}; {} is evicted", member.name))
+    for member in record.members() {
+        if record.evicted.contains(&member.id) {
+            text += &format!("; {} is evicted", member.name);
+        } else if record.is_absent(member.id) {
+            text += &format!("; {} is absent", member.name);
+        }
+    }
+    text
 }
 
 fn describe_layout(layout: &Layout) -> String {
@@ -272,6 +290,12 @@ fn describe_command(command: &Command, record: &Record) -> String {
     match command {
         Command::Finalize => "finalize the upgrade".to_owned(),
         Command::Apply(layout) => format!("apply {}", describe_layout(layout)),
+        Command::Begin(Transition { layout, evicted, accept_data_loss, .. }) => {
+            let evicted = record.members().filter(|member| evicted.contains(&member.id));
+            let text = format!("apply {}", describe_layout(layout));
+            let text = evicted.fold(text, |text, member| format!("{text}, evict {}", member.name));
+            text + if *accept_data_loss { ", accepting data loss" } else { "" }
+        }
         Command::Abort { version } => format!("abort the change to layout {version}"),
         Command::AddPolicy(policy) => format!("add the serial policy for {policy}"),
         Command::RemovePolicy(policy) => format!("remove the policy for {policy}"),

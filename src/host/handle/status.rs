@@ -19,7 +19,8 @@ use crate::node::shard::ShardStatus;
 use crate::ring::record::{LATEST_VERSION, Phase};
 use crate::wire::counters::{
     CATCHING_UP, CAUGHT_UP, COPIES_MISSING, COUNTERS, DEFAULT_USER_OPEN, DUPLICATE_NODE, FOUNDING, LOG_RETAINED,
-    PACKET_LOSS, SETTING_HASH, SUCCESSORS_WAITING, SUSPECT_SECRETS, UNRESPONSIVE_MS, UNSUPPORTED_COMMANDS, YIELDING,
+    MEMBERS_ABSENT, PACKET_LOSS, PARTITIONS_REPAIRED, SETTING_HASH, SUCCESSORS_WAITING, SUSPECT_SECRETS,
+    UNRESPONSIVE_MS, UNSUPPORTED_COMMANDS, YIELDING,
 };
 use crate::wire::status::{
     AbsenceStatus, CERTIFICATE_DAYS, CIRCLES, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED,
@@ -77,7 +78,7 @@ impl Handle {
     }
 
     /// Returns the metrics that describe the cluster record and this node's part in a layout change.
-    fn record_gauges(&self) -> [(&'static str, u64); 11] {
+    fn record_gauges(&self) -> [(&'static str, u64); 13] {
         let (control, snapshot) = (self.control(), self.control().snapshot());
         let record = &snapshot.record;
         let phase = Phase::ALL.into_iter().position(|phase| Some(phase) == record.phase());
@@ -91,6 +92,8 @@ impl Handle {
             (PARTITIONS_LEFT, control.progress(record.epoch).partitions_left.into()),
             (IS_MEMBER, (record.is_active(self.me()) && !snapshot.is_retired).into()),
             (COPIES_MISSING, record.copies_missing() as u64),
+            (MEMBERS_ABSENT, record.attendance.absent.len() as u64),
+            (PARTITIONS_REPAIRED, control.partitions_repaired.load(Ordering::Relaxed)),
             (FOUNDING, control.is_founding().into()),
             ("page_bytes_received_total", control.page_bytes()),
         ]

@@ -1,14 +1,19 @@
 //! Turns a checkpoint into the store of a member of a new cluster.
 //!
-//! Rows, causal contexts, logs, hints and users stay as they are. Only the identity of the store and of its cluster
+//! Rows, causal contexts, logs, hints and users stay as they are, apart from the copies of co-owners. Only the identity of the store and of its cluster
 //! changes. The caller must start the node as after an unclean shutdown, so that it takes a new incarnation and reuses
 //! no dot.
 
-use crate::data::id::hash64;
+use super::coverage::drops_co_owners;
+use crate::data::clock::Now;
+use crate::data::id::{Incarnation, NodeId, Partition, hash64};
 use crate::node::control::ControlState;
-use crate::node::{fence, serial};
+use crate::node::replica::cache::object_cache::Objects;
+use crate::node::replica::{Overlay, Replica};
+use crate::node::{fence, log_records, serial};
 use crate::ring::layout::Layout;
 use crate::ring::record::Record;
+use crate::ring::view::View;
 use crate::storage::{Batch, Space, Storage, StoreError};
 use crate::wire::codec;
 
@@ -38,6 +43,26 @@ pub(crate) fn restored_record(
         // A layout version above 1 makes the record override the `[layout]` setting.
         ..Record::first(layout.successor())
     }
+}
+
+/// Returns the batch that deletes the copies which the node `me` had as a co-owner, if its checkpoint `store` needs that. It must
+/// be committed before the checkpoint's cluster record is replaced.
+pub(crate) fn co_owner_batch(store: &dyn Storage, me: NodeId) -> Result<Batch, StoreError> {
+    let Some(ControlState { record, .. }) = ControlState::load(store)?.filter(|it| drops_co_owners(it.record.phase()))
+    else {
+        return Ok(Batch::new());
+    };
+    let (view, mut overlay) = (View::of_record(&record), Overlay::new(store));
+    let is_dropped = |partition: &Partition| view.is_holder(*partition, me) && !view.is_owner(*partition, me);
+    let mut replica = Replica::new(Incarnation(0), record.layout.partitions, Objects::new(0, 0));
+    replica.cluster_version = record.version;
+    log_records::unpack(&mut overlay)?;
+    replica.undo_installations(&mut overlay, Now { wall_ms: 0, mono_us: 0 }, is_dropped)?;
+    for partition in (0..record.layout.partitions).map(Partition).filter(is_dropped) {
+        replica.discard_partition(&mut overlay, partition)?;
+    }
+    replica.finish(&mut overlay);
+    Ok(overlay.into_batch())
 }
 
 /// Returns the batch that gives `store` the record of the restored cluster. It also deletes the store's ID, votes,

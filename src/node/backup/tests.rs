@@ -53,6 +53,13 @@ fn a_partial_backup_needs_a_majority_of_caught_up_owners() {
 }
 
 #[test]
+fn one_of_two_equal_zones_makes_a_partial_backup() {
+    let view = View::at_latest_version(Arc::new(Layout { partitions: 1, ..layout(4, &["a", "b", "c", "d"]) }));
+    let is_complete = |names: &[&str]| Coverage::of(&view, &checkpoints(names)).map(|found| found.is_complete);
+    assert_eq!([is_complete(&["a", "b"]), is_complete(&["a"])], [Ok(false), Err(1)]);
+}
+
+#[test]
 fn a_fenced_store_is_left_out_but_its_replacement_is_not() {
     for (fenced, members) in [(StoreId(7), 2), (StoreId(6), 3)] {
         let mut all = checkpoints(&["a", "b", "c"]);
@@ -68,10 +75,10 @@ fn each_missing_write_widens_the_expected_number_of_keys() {
     for inventory in all.values_mut() {
         (inventory.partitions[0].lasting_keys, inventory.partitions[0].keys) = (10, 12);
     }
-    assert_eq!(Expected::of(&view(), &all).keys, 10..=12);
+    assert_eq!(Expected::of(&view(), None, &all).keys, 10..=12);
     let dot = Dot { incarnation: Incarnation(1), counter: 1 };
     of(&mut all, "b").partitions[0].hinted.insert(dot);
-    let expected = Expected::of(&view(), &all);
+    let expected = Expected::of(&view(), None, &all);
     assert!(expected.keys == (9..=13) && expected.contexts[0].contains(dot));
 }
 

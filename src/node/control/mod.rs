@@ -11,8 +11,10 @@
 //! ticks, and then acts on the [`ControlOutbox`]. Every message carries the sender's epoch, so any contact between two
 //! nodes brings the older one up to date. See `docs/design/membership.md`.
 
+mod attendance;
 mod commands;
 mod empty_store;
+mod fencing;
 mod founding;
 mod paxos;
 mod proposer;
@@ -32,7 +34,9 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::ring::layout::Layout;
 use crate::ring::record::{CommandError, LATEST_VERSION, Phase, Record};
 use crate::wire::control::{ControlBody, ControlMessage, Vote};
+use attendance::Roll;
 use commands::PendingCommand;
+use fencing::Countdown;
 use founding::Founders;
 pub(crate) use founding::{FounderMark, with_founding_advice};
 use paxos::{Proposal, Quorum};
@@ -75,6 +79,8 @@ pub(crate) struct Control {
     /// The members, this node included, that have finished their work for the current epoch (revision of the agreed
     /// layout state), such as copying partitions.
     done: BTreeSet<NodeId>,
+    roll: Roll,
+    countdown: Countdown,
     report_at_us: u64,
     /// The number of progress reports sent so far. It selects, round-robin, the peer that gets the next one.
     reports_sent: usize,
@@ -112,6 +118,8 @@ impl Control {
             random: seed,
             up: BTreeSet::new(),
             done: BTreeSet::new(),
+            roll: Roll::default(),
+            countdown: Countdown::default(),
             report_at_us: 0,
             reports_sent: 0,
             ticks: 0,
@@ -163,6 +171,11 @@ impl Control {
         self.ticks += 1;
         self.up = up;
         self.up.insert(self.me);
+        self.call_roll();
+        self.count_downtime();
+        if !self.state.may_vote && self.is_planned_store() {
+            (self.state.may_vote, self.survey, out.must_store) = (true, None, true);
+        }
         let record = &self.state.record;
         // A member that cannot vote yet is not done: the next epoch may depend on its vote.
         let is_done = finished == Some(record.epoch) && self.state.may_vote && record.is_active(self.me);
@@ -199,6 +212,9 @@ impl Control {
             members.insert(from);
         }
         self.note_epoch(message.epoch);
+        if message.epoch == epoch && self.state.record.is_active(from) {
+            self.roll.hear(from, self.ticks);
+        }
         match message.body {
             _ if self.has_stopped() => return,
             ControlBody::Record(record) if record.is_provisional() => self.take_provisional(&record, out),
@@ -208,6 +224,7 @@ impl Control {
             _ if !self.state.record.is_active(from) => {}
             ControlBody::Report { done: true } => drop(self.done.insert(from)),
             ControlBody::Report { done: false } => drop(self.done.remove(&from)),
+            ControlBody::Observed(observation) => self.roll.take(from, self.ticks, observation),
             ControlBody::Survey { nonce } => {
                 self.share_provisional(from, out);
                 let vote = Box::new(self.state.vote.clone());
@@ -258,6 +275,7 @@ impl Control {
         self.state.vote = Vote::default();
         out.must_store = true;
         self.done.clear();
+        self.roll.begin_epoch();
         (self.survey, self.proposal, self.highest_round) = (None, None, 0);
         (self.founders, self.without_record, self.listening) = (None, None, None);
         (self.report_at_us, self.propose_at_us) = (now_us, now_us);
@@ -269,7 +287,11 @@ impl Control {
         let record = &self.state.record;
         let peers: Vec<NodeId> = record.active().map(|member| member.id).filter(|node| *node != self.me).collect();
         let in_turn = self.reports_sent.checked_rem(peers.len()).map(|at| peers[at]);
-        let driver = self.driver().filter(|driver| *driver != self.me && !record.is_stable());
+        let driver = self.driver().filter(|driver| *driver != self.me);
+        if let Some((driver, observation)) = driver.zip(self.observation()) {
+            self.send(driver, ControlBody::Observed(observation), out);
+        }
+        let driver = driver.filter(|_| !record.is_stable() || record.is_absent(self.me));
         self.reports_sent += 1;
         for peer in driver.into_iter().chain(in_turn).collect_tree::<BTreeSet<_>>() {
             self.greet(peer, out);

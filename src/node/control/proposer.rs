@@ -3,7 +3,6 @@
 use super::paxos::{self, Next, Proposal, Quorum};
 use super::{Control, ControlOutbox};
 use crate::data::id::NodeId;
-use crate::node::injected_bugs::InjectedBug;
 use crate::ring::record::{Command, Record};
 use crate::wire::control::{Ballot, ControlBody, Vote};
 
@@ -31,9 +30,9 @@ impl Control {
         }
         // A proposal that one voter has accepted may have been chosen. Completing it now prevents it from taking effect
         // at some later vote, long after its operator has given up.
-        let unfinished = || self.state.vote.accepted.as_ref().map(|(_, record)| record.clone());
-        let automatic = || self.next_phase().or_else(|| self.founding_record());
-        let Some(record) = commanded.or_else(automatic).or_else(unfinished) else {
+        let wanted = commanded.or_else(|| self.next_record()).or_else(|| self.founding_record());
+        let Some(record) = wanted.or_else(|| self.state.vote.accepted.as_ref().map(|(_, record)| record.clone()))
+        else {
             self.proposal = None;
             return;
         };
@@ -62,14 +61,21 @@ impl Control {
         self.proposal.as_ref().is_some_and(|proposal| proposal.quorum != Quorum::Majority)
     }
 
-    /// Returns the cluster record for the next phase of a layout change, if this node is the one that advances the
-    /// phases and every member that is not evicted has finished the current one.
-    fn next_phase(&self) -> Option<Record> {
-        let record = &self.state.record;
-        let needed = record.active().count() - usize::from(self.bug == InjectedBug::BarrierSkipsMember);
-        if record.is_stable() || self.done.len() < needed || self.driver() != Some(self.me) {
+    /// Returns the record that the driver proposes by itself, if this node is the driver: the next phase of a layout change,
+    /// or news about members that are missing.
+    fn next_record(&mut self) -> Option<Record> {
+        if self.driver() != Some(self.me) {
             return None;
         }
+        let record = self.next_absent().or_else(|| self.next_phase());
+        record.or_else(|| self.next_downtimes()).or_else(|| self.next_fences())
+    }
+
+    fn next_phase(&mut self) -> Option<Record> {
+        if self.state.record.is_stable() || !self.has_phase_ended() {
+            return None;
+        }
+        let record = &self.state.record;
         // The removal of an evicted member derives a new layout from this one, and its addresses count from then on.
         record.clone().with_current_addresses(self.configured.as_ref()).advanced()
     }

@@ -1,13 +1,16 @@
-//! Tests of founding and recovery, with control planes that exchange their messages in memory.
+//! Tests of founding, recovery, absences and fences, with control planes that exchange their messages in memory.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::*;
+use crate::data::id::StoreId;
+use crate::node::handover::Progress;
 use crate::ring::record::tests::{finalized, layout};
-use crate::ring::record::{Command, FIRST_VERSION};
+use crate::ring::record::{Command, FIRST_VERSION, Transition};
 use crate::ring::recovery::Recovery;
 use crate::storage::{MemoryStore, Space, Storage};
 use crate::wire::control::Ballot;
+use crate::wire::message::Fence;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -22,6 +25,10 @@ struct Cluster {
     apart: BTreeSet<NodeId>,
     now_us: u64,
     outcome: Option<Result<(), CommandError>>,
+    bug: InjectedBug,
+    horizon_us: u64,
+    /// The fences to which each node's shards consent.
+    consents: BTreeMap<NodeId, Vec<Fence>>,
     /// The time that a message takes.
     delay_us: u64,
     /// The messages in transit, as (arrival time, sender, recipient, message), in order.
@@ -30,7 +37,8 @@ struct Cluster {
 
 impl Cluster {
     fn start(&mut self, name: &str, state: ControlState, has_mark: bool) {
-        let control = Control::new(id(name), state, id(name).0 ^ self.now_us, InjectedBug::None);
+        let control = Control::new(id(name), state, id(name).0 ^ self.now_us, self.bug);
+        let control = control.with_store(StoreId(id(name).0)).with_horizon(self.horizon_us);
         self.running.insert(id(name), control.with_founder_mark(has_mark).with_salt(id(name).0));
         self.run();
     }
@@ -64,6 +72,8 @@ impl Cluster {
             self.now_us += TICK_US;
             for node in &nodes {
                 let up = nodes.iter().copied().filter(|other| self.is_linked(*node, *other)).collect();
+                let fences = self.consents.get(node).cloned().unwrap_or_default();
+                self.running.get_mut(node).unwrap().observe(Progress { fences, ..Progress::default() });
                 self.call(*node, |control, now_us, out| control.tick(now_us, up, Some(control.record().epoch), out));
             }
         }
@@ -376,5 +386,75 @@ fn survivors_that_repeat_an_interrupted_vote_do_not_delay_a_recovery() {
         let mut cluster = Cluster { running: names[..8].iter().map(start).collect(), ..Cluster::default() };
         cluster.run();
         assert_eq!(cluster.submit(recover(&names[8..])), Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_change_ends_beside_one_dead_member_and_waits_in_the_copy_beside_two() {
+    let (old, new) = (["a", "b", "c", "d", "e"], ["a", "b", "c", "d", "e", "f"]);
+    for (running, bug, phase) in [
+        (4, InjectedBug::None, None),
+        (3, InjectedBug::None, Some(Phase::Copy)),
+        (3, InjectedBug::AbsentMajoritySkipped, None),
+    ] {
+        let record = Record { layout: Layout { partitions: 64, ..layout(3, &old) }, ..finalized(3, &old) };
+        let mut cluster = Cluster { bug, ..Cluster::default() };
+        let state = ControlState::new(record.clone());
+        old[..running]
+            .iter()
+            .for_each(|name| cluster.start(name, ControlState { may_vote: true, ..state.clone() }, false));
+        cluster.start("f", state.clone(), false);
+        let layout = Layout { members: layout(3, &new).members, ..record.layout.successor() };
+        let joiners = [(id("f"), StoreId(id("f").0))].into();
+        let begin = Transition { layout, evicted: BTreeSet::new(), accept_data_loss: false, joiners };
+        assert_eq!(cluster.submit(Command::Begin(begin)), Ok(()));
+        assert_eq!(
+            (cluster.state("a").record.phase(), cluster.state("f").may_vote),
+            (phase, true),
+            "{running}, {bug:?}"
+        );
+        assert_eq!(cluster.state("a").record.attendance.absent.len(), 5 - running);
+
+        old[running..]
+            .iter()
+            .for_each(|name| cluster.start(name, ControlState { may_vote: true, ..state.clone() }, false));
+        let record = &cluster.state("e").record;
+        assert!(record.is_stable() && record.layout.members.len() == 6 && record.attendance.absent.is_empty());
+    }
+}
+
+fn downtime_of_c(cluster: &Cluster) -> u64 {
+    cluster.state("a").record.attendance.downtimes.get(&id("c")).map_or(0, |downtime_us| downtime_us / 1_000_000)
+}
+
+#[test]
+fn a_downtime_counts_only_while_a_majority_runs_and_ends_when_the_member_returns() {
+    let mut cluster = Cluster { horizon_us: 64_000_000, ..Cluster::default() };
+    cluster.start("a", voter(), false);
+    assert_eq!(downtime_of_c(&cluster), 0);
+    cluster.start("b", voter(), false);
+    assert_eq!(downtime_of_c(&cluster), 8, "two steps of four seconds");
+    cluster.running.remove(&id("b"));
+    cluster.run();
+    let state = cluster.state("a").clone();
+    cluster.start("a", state.clone(), false);
+    assert_eq!(downtime_of_c(&cluster), 8, "neither a minority nor a restart changes the count");
+    cluster.start("b", state, false);
+    assert_eq!(downtime_of_c(&cluster), 16);
+    cluster.start("c", voter(), false);
+    assert_eq!(downtime_of_c(&cluster), 0);
+}
+
+#[test]
+fn a_record_fences_a_member_only_with_the_consent_of_all_others() {
+    let fence = Fence { node: id("c"), store: StoreId(7) };
+    for (consenting, bug, is_fenced) in
+        [(2, InjectedBug::None, true), (1, InjectedBug::None, false), (1, InjectedBug::ConsentsNotAwaited, true)]
+    {
+        let mut cluster = Cluster { bug, horizon_us: 2_000_000, ..Cluster::default() };
+        ["a", "b"].into_iter().for_each(|name| cluster.start(name, voter(), false));
+        cluster.consents = NAMES[..consenting].iter().map(|name| (id(name), vec![fence])).collect();
+        cluster.run();
+        assert_eq!(cluster.state("b").record.attendance.is_fenced(fence.node, fence.store), is_fenced, "{bug:?}");
     }
 }

@@ -39,6 +39,7 @@
 //! The coordinator trusts the cluster view for ownership only. A node that the view reports as up may still be
 //! unreachable, so an owner that is down or slow gets a fallback node.
 
+mod absent;
 mod confirm;
 mod context;
 mod errors;

@@ -220,7 +220,7 @@ impl Quorum {
         self.level == Level::LocalQuorum && !self.owners.contains(&(node, self.local_zone()))
     }
 
-    fn local_zone(&self) -> u16 {
+    pub(super) fn local_zone(&self) -> u16 {
         // If the client's zone has no owner, the first owner's zone counts as local.
         if self.in_zone(self.my_zone) > 0 { self.my_zone } else { self.owners.first().map_or(0, |owner| owner.1) }
     }

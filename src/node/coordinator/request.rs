@@ -269,7 +269,8 @@ impl InFlightRequest {
             op_id.wall_ms() <= cx.now.wall_ms + OP_ID_AHEAD_MS && cx.replica.began_ms.is_some_and(is_after)
         };
         self.request.alike
-            && (cx.view.phase().is_none() || cx.options.planted == InjectedBug::FirstOwnerTrusted)
+            && (cx.view.phase().is_none() && cx.view.absent_holders(self.partition).next().is_none()
+                || cx.options.planted == InjectedBug::FirstOwnerTrusted)
             && cx.view.owners(self.partition).next() == Some(cx.options.me)
             && self.request.op_id.is_some_and(begins)
     }

@@ -38,7 +38,7 @@ impl InFlightRequest {
         self.request.consistency.stays_in_zone()
             && cx.view.zone_of(coordinator) != self.zone(cx)
             && has_leases(cx)
-            && !cx.view.is_changing()
+            && !cx.view.has_other_layouts()
             && self.request.fresh
             && (self.is_sole() || self.lease.is_exclusive)
             && self.bounded.is_none()

@@ -17,7 +17,7 @@ fn recipients(view: &View, me: NodeId) -> Vec<NodeId> {
         return Vec::new();
     }
     let peers = view.peers_of(me).map(|member| member.id);
-    peers.filter(|peer| view.is_active(*peer) && is_listed(*peer) != is_listed(me)).collect()
+    peers.filter(|peer| view.is_present(*peer) && is_listed(*peer) != is_listed(me)).collect()
 }
 
 impl Flushes {

@@ -39,7 +39,7 @@ impl Following {
     pub(super) fn is_my_turn(&mut self, cx: &ShardContext, partition: Partition) -> bool {
         let (view, me, now_us) = (cx.view, cx.options.me, cx.now.mono_us);
         let is_blocked =
-            cx.hints.has_any(partition) || view.circle(partition).any(|node| node != me && !view.is_up(node));
+            cx.hints.has_any(partition) || view.keepers(partition).any(|node| node != me && !view.is_up(node));
         let place = view.owners(partition).position(|owner| owner == me).unwrap_or(0) as u64;
         let wait_us = place * ROUNDS_PER_PLACE * cx.options.exchange_interval_us;
         !view.has(Capability::SharedGcRounds)

@@ -13,7 +13,7 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::repair::Repair;
 use crate::node::replica::gc::Position;
 use crate::node::replica::{Overlay, Replica};
-use crate::ring::view::View;
+use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::message::{Answer, Body, Fence, Question, Ticket};
 
@@ -29,6 +29,8 @@ pub(super) struct Gc {
     pub rounds: GcRounds,
     pub outage: Outage,
     following: Following,
+    /// The stores of members that are down and fenced, or to whose fencing this shard consents.
+    pub consents: Vec<Fence>,
     /// The partition being garbage-collected, the agreed bounds of that collection, and the collector's position.
     collecting: Option<(Partition, GcBounds, Position)>,
     pub collect_at_us: u64,
@@ -37,11 +39,28 @@ pub(super) struct Gc {
 /// Returns the members of a partition's round, and the fences that the round needs: `without`, or none if all fenced
 /// nodes are outside the partition's circle. A fence applies to the whole cluster, so a round that needs one asks every
 /// member.
-fn participants<'a>(view: &View, partition: Partition, without: &'a [Fence]) -> (Vec<NodeId>, &'a [Fence]) {
-    if without.iter().all(|fence| view.is_outside_circle(partition, fence.node)) {
-        (view.circle(partition).collect(), &[])
+fn participants<'a>(cx: &ShardContext, partition: Partition, without: &'a [Fence]) -> (Vec<NodeId>, &'a [Fence]) {
+    let view = cx.view;
+    let keepers: Vec<NodeId> = match cx.options.planted {
+        InjectedBug::AbsentMembersUnasked => view.circle(partition).collect(),
+        _ => view.keepers(partition).collect(),
+    };
+    if without.iter().all(|fence| view.has_circles() && !keepers.contains(&fence.node)) {
+        (keepers, &[])
     } else {
         (view.layout.members.iter().map(|member| member.id).collect(), without)
+    }
+}
+
+/// Makes a fence that is new to this shard durable, and raises the alarm unless the fence `is_known` to the operator.
+fn note_fence(cx: &mut ShardContext, fence: Fence, is_known: bool) {
+    cx.out.sync_if(true);
+    if !is_known {
+        cx.stats.add("members_fenced_total", 1);
+        let name = cx.view.name_of(fence.node);
+        cx.alarms.push(format!(
+            "{name} exceeded the maximum downtime (horizon) and is fenced; empty its data directory before restarting it"
+        ));
     }
 }
 
@@ -53,6 +72,7 @@ impl Gc {
             rounds,
             outage: Outage::new(options),
             following: Following::default(),
+            consents: Vec::new(),
             collecting: None,
             collect_at_us: u64::MAX,
         }
@@ -62,6 +82,7 @@ impl Gc {
     /// view.
     pub fn change_view(&mut self, options: &ShardOptions) {
         self.outage = Outage::new(options);
+        self.consents.clear();
     }
 
     /// Discards all rounds and the running collection, because their owners or their timestamps no longer hold.
@@ -107,9 +128,12 @@ impl Gc {
         if view.is_changing() {
             return Ok(());
         }
+        if view.has(Capability::RecordedFences) {
+            self.consents = cx.fences.consents(cx.overlay, (view, me), cx.now.mono_us, cx.options.settle_us)?;
+        }
         let without = cx.fences.without(cx.overlay, view, me, cx.now.mono_us)?;
         for partition in self.rounds.partitions() {
-            let (members, without) = participants(view, partition, &without);
+            let (members, without) = participants(cx, partition, &without);
             self.rounds.leave_out_of(partition, without, &members);
         }
         let wall_ms = cx.replica.clock.last().wall_ms().max(cx.now.wall_ms);
@@ -134,7 +158,7 @@ impl Gc {
                 self.collect_at_us = cx.now.mono_us;
                 break;
             }
-            let (number, (members, without)) = (cx.tickets.issue(), participants(view, partition, &without));
+            let (number, (members, without)) = (cx.tickets.issue(), participants(cx, partition, &without));
             self.rounds.begin(partition, number, began, cx.now.mono_us, members.into_iter(), without.to_vec());
         }
         self.start_outage_rounds(cx, repair)?;
@@ -157,7 +181,7 @@ impl Gc {
             let (wall, is_up) = (Hlc::from_wall_ms(cx.now.wall_ms), |node| node == me || view.is_up(node));
             let mut questions = Vec::new();
             for partition in partitions.iter().copied() {
-                let (members, _) = participants(view, partition, self.rounds.left_out(partition));
+                let (members, _) = participants(cx, partition, self.rounds.left_out(partition));
                 questions.extend(self.rounds.poll(Some(partition), cx.now.mono_us, wall, &members, owners, is_up));
             }
             let own = self.ask_gc_questions(cx, repair, questions)?;
@@ -217,6 +241,9 @@ impl Gc {
                 cx.out.sync_if(true);
                 Answer::Floor(Some(cx.replica.promise(cx.overlay, cx.now, partition, upto)?))
             }
+            Question::Away { members } if cx.view.has(Capability::RecordedFences) => {
+                Answer::Away(self.fence(cx, &members)?)
+            }
             Question::Away { members } => {
                 let settle_us = cx.options.settle_us;
                 let mut all = true;
@@ -233,40 +260,51 @@ impl Gc {
         })
     }
 
-    /// Fences each member in `without` (refuses it until its disk is wiped), if this node agrees that it has been down
-    /// too long. Returns true if all of them are now fenced here.
+    /// Returns true if each member in `without` is fenced here. Below cluster version 10, it first fences those that this
+    /// node too has seen down for long enough.
     fn fence(&mut self, cx: &mut ShardContext, without: &[Fence]) -> Result<bool, StoreError> {
         if cx.options.planted == InjectedBug::FencesNotAgreed {
             return Ok(true);
         }
+        if cx.view.has(Capability::RecordedFences) {
+            // A member that has returned with another store takes part again.
+            let is_fenced =
+                |it: &Fence| cx.fences.has_fenced(it.node, it.store) && cx.fences.is_fenced(cx.view, it.node);
+            return Ok(without.iter().all(is_fenced));
+        }
         let settle_us = cx.options.settle_us;
         for fence in without {
-            let already_recorded = Fences::is_written(cx.overlay, *fence)?;
+            let is_known = Fences::is_written(cx.overlay, *fence)?;
             match cx.fences.agree(cx.overlay, cx.view, *fence, cx.now.mono_us, settle_us)? {
                 None => return Ok(false),
                 Some(false) => {}
-                Some(true) => {
-                    cx.out.sync_if(true);
-                    // Another shard of this node recorded the fence first and has raised the alarm.
-                    if already_recorded {
-                        continue;
-                    }
-                    cx.stats.add("members_fenced_total", 1);
-                    let name = cx.view.name_of(fence.node);
-                    cx.alarms.push(format!(
-                        "{name} exceeded the maximum downtime (horizon) and is fenced; empty its data directory before restarting it"
-                    ));
-                }
+                Some(true) => note_fence(cx, *fence, is_known),
             }
         }
         Ok(true)
     }
 
-    /// Sends a peer the list of fenced stores (data directories excluded because their node was down too long), which
-    /// the peer forgets if it loses its disk. The list is sent once per partition of this shard, because the peer may
-    /// divide its partitions among shards differently.
+    /// Adopts the fences that the cluster record has for other members.
+    pub fn adopt_fences(&mut self, cx: &mut ShardContext) -> Result<(), StoreError> {
+        let (view, me) = (cx.view, cx.options.me);
+        for (node, stores) in view.attendance().fenced.iter().filter(|(node, _)| **node != me) {
+            for fence in stores.iter().map(|store| Fence { node: *node, store: *store }) {
+                let is_known = Fences::is_written(cx.overlay, fence)?;
+                if cx.fences.adopt(cx.overlay, fence) {
+                    // An emptied node also learns of stores that were replaced long ago.
+                    note_fence(cx, fence, is_known || view.store_of(fence.node) != fence.store);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends a peer the fenced stores (data directories excluded because their node was down too long) that the cluster
+    /// record lacks, which the peer forgets if it loses its disk. The list is sent once per partition of this shard, because
+    /// the peer may divide its partitions among shards differently.
     pub fn send_fences(&mut self, cx: &mut ShardContext, peer: NodeId) {
-        let fences = cx.fences.all();
+        let mut fences = cx.fences.all();
+        fences.retain(|fence| !cx.view.attendance().is_fenced(fence.node, fence.store));
         if fences.is_empty() {
             return;
         }

@@ -1,9 +1,12 @@
-//! Decides when expired values may be removed although a member is down (`replica::gc::expired` removes them).
+//! Decides when expired values and operation IDs may be removed although a member is down (`replica::gc::expired` removes them).
 //!
 //! The absent member may be serving clients on the other side of a partition, and may extend the TTL of any value that
 //! it holds. It cannot extend a value that it has never received. So when a member goes down, a partition's first
 //! reachable owner collects the causal contexts of the reachable owners. Values outside their union were written during
 //! the outage. A GC round among the reachable owners then shows which of those have expired for good.
+//!
+//! The same round ends the life of operation IDs and their replies, which serve only retries. The IDs of increments stay,
+//! because they may have to link a retry on the absent member to a total.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +14,7 @@ use super::{GC_ROUND_STARTS_MAX, Gc};
 use crate::data::clock::Hlc;
 use crate::data::collect::CollectTree;
 use crate::data::context::Context;
-use crate::data::id::{NodeId, Partition};
+use crate::data::id::{NodeId, OpId, Partition};
 use crate::node::context::ShardContext;
 use crate::node::gc_watermark::GcRounds;
 use crate::node::injected_bugs::InjectedBug;
@@ -35,6 +38,8 @@ pub(crate) struct Outage {
     shared: BTreeMap<Partition, SharedDots>,
     rounds: GcRounds,
     sweep: Option<Sweep>,
+    /// For each partition, the operation ID from which the next sweep continues. The earlier ones that remain are increments.
+    next_op_ids: BTreeMap<Partition, OpId>,
     /// The monotonic time at which the next step of a sweep is due.
     pub step_at_us: Option<u64>,
 }
@@ -42,7 +47,7 @@ pub(crate) struct Outage {
 impl Outage {
     pub fn new(options: &ShardOptions) -> Self {
         let rounds = GcRounds::new(options.me, options.settle_us, options.collect_rest_us);
-        Self { shared: BTreeMap::new(), rounds, sweep: None, step_at_us: None }
+        Self { shared: BTreeMap::new(), rounds, sweep: None, next_op_ids: BTreeMap::new(), step_at_us: None }
     }
 
     /// Records a member's answer. Answers to the questions of ordinary GC rounds are ignored.
@@ -71,7 +76,7 @@ fn witnesses(view: &View, partition: Partition) -> Vec<NodeId> {
 }
 
 impl Gc {
-    /// Starts and advances a round for each partition whose circle has a member that is down, if its notes have fallen due.
+    /// Starts and advances a round for each partition whose circle has a member that is down, if its notes or IDs have fallen due.
     pub fn start_outage_rounds(&mut self, cx: &mut ShardContext, repair: &Repair) -> Result<(), StoreError> {
         let (view, me) = (cx.view, cx.options.me);
         let is_absent = |node: NodeId| node != me && !view.is_up(node) && !cx.fences.is_fenced(view, node);
@@ -80,7 +85,7 @@ impl Gc {
         }
         let loaded = cx.replica.partitions_loaded().map(|(partition, _)| partition);
         let is_blocked =
-            |partition: &Partition| view.is_owner(*partition, me) && view.circle(*partition).any(is_absent);
+            |partition: &Partition| view.is_owner(*partition, me) && view.keepers(*partition).any(is_absent);
         // During a replay, the causal context omits writes that the absent member may know.
         let loaded = loaded.filter(|partition| !cx.replica.is_replaying(*partition));
         let owned: Vec<Partition> = loaded.filter(is_blocked).collect();
@@ -105,7 +110,7 @@ impl Gc {
             // One clock must never set a watermark. If it were ahead, values would expire early and for good.
             let witnesses = witnesses(view, partition);
             if witnesses.len() > 1
-                && state.due_first_ms < cx.now.wall_ms
+                && state.due_first_ms.min(state.op_first_ms.saturating_add(cx.options.op_id_window_ms)) < cx.now.wall_ms
                 && started < GC_ROUND_STARTS_MAX
                 && self.outage.rounds.may_begin(partition, cx.now.mono_us)
             {
@@ -154,7 +159,10 @@ impl Gc {
         // The rows of a partition that is being copied are incomplete, so an expiry row may be missing.
         let is_copied = |at| repair.anti_entropy.promised(at).is_some() || repair.snapshots.is_receiving(replica, at);
         let Some(mut sweep) = sweep.filter(|sweep| !is_copied(sweep.partition)) else { return Ok(()) };
-        let is_done = replica.sweep(cx.overlay, cx.now, &mut sweep)?;
+        let next_op_id = outage.next_op_ids.entry(sweep.partition).or_insert(OpId([0; 16]));
+        let ids = replica.sweep_operations(cx.overlay, &sweep, next_op_id)?;
+        cx.stats.add("op_ids_forgotten_total", ids.op_ids);
+        let is_done = ids.done && replica.sweep(cx.overlay, cx.now, &mut sweep)?;
         cx.stats.add("expired_rows_dropped_total", std::mem::take(&mut sweep.removed));
         outage.sweep = (!is_done).then_some(sweep);
         Ok(())

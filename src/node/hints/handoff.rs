@@ -200,9 +200,12 @@ impl Handoff {
     }
 
     /// Returns true if `owner` will never accept its hints for the partition: it is fenced (excluded for being down too
-    /// long), or a layout change has taken the partition from it.
+    /// long), or a layout change has taken the partition from it. A node that must get rid of its hints cannot wait for an owner
+    /// that is absent or refuses them either.
     fn is_gone(&self, cx: &ShardContext, owner: NodeId, partition: Partition) -> bool {
+        let is_unable = cx.view.is_absent(owner) || self.deliveries.refused.contains(&(owner, partition));
         cx.fences.is_fenced(cx.view, owner)
+            || is_unable && cx.is_handing_over() && cx.has_left_circle(partition)
             || !cx.view.is_holder(partition, owner) && cx.options.planted != InjectedBug::OrphanHintsKept
     }
 

@@ -59,7 +59,7 @@ impl Parked {
             _ => self.next.get_or_insert_default(),
         };
         held.fsync = held.fsync.max(std::mem::take(&mut out.fsync));
-        held.progress = out.progress.take().or(held.progress);
+        held.progress = out.progress.take().or(held.progress.take());
         held.sends.extend(out.sends.extract_if(.., |send| holds_all || !is_plain(send)));
         held.replies.extend(out.replies.extract_if(.., |reply| holds_all || checks_replies && is_claim(reply)));
         held.pages.extend(out.pages.extract_if(.., |_| holds_all));

@@ -97,6 +97,7 @@ pub use operations::RECENT_US;
 pub(crate) use operations::{count_operations, stores_operation};
 use ordered::score_index::ScoreIndex;
 use probe::Bookmarks;
+pub(crate) use state::starts_bootstrapping;
 pub use state::{PartitionState, inspect};
 pub(crate) use sync::handover::{OPERATION_BYTES, operation_digests};
 

@@ -301,6 +301,14 @@ pub fn inspect(store: &dyn Storage, partition: Partition) -> Result<PartitionSta
     inspect_part(store, partition, LogPart::Whole)
 }
 
+/// Returns true if the stored checkpoint of a partition shows that the replica has not caught up yet, or that it is in the middle of
+/// a full sync.
+pub(crate) fn starts_bootstrapping(store: &dyn Storage, partition: Partition) -> Result<bool, StoreError> {
+    let mut state = PartitionState::default();
+    checkpoint::restore(&Overlay::new(store), partition, Incarnation(0), &mut state)?;
+    Ok(state.novice || state.unsure)
+}
+
 /// Loads a partition's state as a starting node does.
 pub(super) fn inspect_quickly(store: &dyn Storage, partition: Partition) -> Result<PartitionState, StoreError> {
     inspect_part(store, partition, LogPart::Recent)

@@ -90,8 +90,9 @@ impl Leader {
         known: &Context,
         last: u64,
     ) -> Result<(), StoreError> {
-        // During a layout change, a former owner may still have the writes.
-        if cx.view.is_changing() || !cx.other_voters(self.partition).iter().all(|node| poll.consents.contains_key(node))
+        // During a layout change or an absence, a former owner may still have the writes.
+        if cx.view.has_other_layouts()
+            || !cx.other_voters(self.partition).iter().all(|node| poll.consents.contains_key(node))
         {
             return Ok(());
         }

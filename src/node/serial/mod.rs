@@ -370,8 +370,8 @@ impl Serial {
             }
             leader.iter_mut().for_each(|leader| leader.stand_again(0));
         }
-        // A node that has skipped an epoch may have copied the votes of owners that were not the real ones.
-        match before.epoch() < cx.view.settled() {
+        // A node that has lost its record may have copied the votes of owners that were not the real ones.
+        match cx.view.has_left_epoch(cx.options.me, before.epoch()) {
             true => self.distrust_all(cx),
             false => self.plan_inquiries(cx.options, cx.view, Trust::Full, cx.overlay),
         }

@@ -98,6 +98,9 @@ impl Inquiry {
     /// Asks the voters that have not answered. Returns true once no further answer is needed.
     pub fn advance(&mut self, cx: &mut SerialContext, voter: &mut Voter) -> bool {
         let mut missing = cx.other_voters(voter.partition);
+        // Each chosen proposal has a present voter, and an owner that is new to the partition has lost no vote.
+        let is_new = !cx.view.is_owner(voter.partition, cx.options.me);
+        missing.retain(|node| !cx.view.is_absent(*node) || voter.trust == Trust::Lost && !is_new);
         let skips = cx.has_bug(InjectedBug::WipedOwnersVote) && !voter.may_vote()
             || cx.has_bug(InjectedBug::VotesNotMoved) && cx.view.phase().is_some();
         let held = cx.replica.loaded(voter.partition).map_or(0, |state| state.seen.upto(Incarnation::SERIAL));
@@ -150,9 +153,7 @@ pub(super) fn answer(cx: &mut SerialContext, voter: &Voter, to: NodeId, ticket: 
 /// Returns true if the new owners of the partition must copy its votes in the current phase. By then, no proposal can
 /// be chosen without them.
 fn is_moving(view: &View, partition: Partition) -> bool {
-    let new_owners = view.co_owners(partition);
-    view.phase() == Some(Phase::CatchUp)
-        && (new_owners.len() != view.owner_count() || new_owners.iter().any(|node| !view.is_owner(partition, *node)))
+    view.phase() == Some(Phase::CatchUp) && view.is_moving(partition)
 }
 
 impl Serial {
@@ -169,7 +170,10 @@ impl Serial {
             let Register { voter, inquiry, .. } =
                 self.registers.entry(partition).or_insert_with(|| Register::new(Voter::new(partition)));
             let before = voter.trust;
-            voter.trust = before.min(trust);
+            // The other owners may have chosen proposals in a layout in which this node had no vote.
+            let is_listed = view.absent_holders(partition).any(|node| node == options.me)
+                && options.planted != InjectedBug::ReturningMembersTrusted;
+            voter.trust = if is_listed { Trust::Lost } else { before.min(trust) };
             if voter.trust == Trust::Lost && before != Trust::Lost {
                 voter.store(overlay);
             }

@@ -66,7 +66,7 @@ impl Shard {
         if let Body::Fenced { store } = message.body {
             // Never reply to this message: two nodes that have fenced each other would reply forever.
             if store == self.options.store {
-                self.fence_out(now, from, out);
+                self.fence_out(now, Some(from), out);
             }
             return Ok(());
         }
@@ -217,7 +217,7 @@ impl Shard {
             Body::Compared { number, digest } => scrubber.handle_digest(cx, from, number, digest)?,
             // The sender would also refuse this node's next message, but two nodes without a common partition exchange few.
             Body::Fences { fences } if fences.contains(&Fence { node: self.options.me, store: self.options.store }) => {
-                self.fence_out(now, from, out)
+                self.fence_out(now, Some(from), out)
             }
             Body::Fences { fences } => {
                 // A node that restarted with an empty disk has forgotten its fences and must refuse the same stores as
@@ -256,6 +256,9 @@ impl Shard {
         match body {
             HandoverBody::Ask { durable, operations_from } => {
                 cx.out.sync_if(durable);
+                if durable {
+                    handover.note_offer(cx, repair, from, partition);
+                }
                 let state = cx.replica.handover_state(cx.overlay, partition, operations_from, page_bytes)?;
                 cx.out.send_handover(from, partition, ticket, HandoverBody::State(Box::new(state)));
             }

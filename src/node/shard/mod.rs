@@ -213,6 +213,7 @@ impl Shard {
         background.handover.plan(cx)?;
         background.scrubber.load(cx)?;
         background.flushes.load(cx)?;
+        shard.adopt_fences(now, overlay, out)?;
         Ok(shard)
     }
 

@@ -212,7 +212,7 @@ impl Shard {
 
     /// Returns this shard's progress in the layout change. It may be reported once the current batch is committed.
     pub(crate) fn progress(&self) -> Progress {
-        let progress = self.background.handover.progress(self.view.epoch());
+        let progress = self.background.handover.progress(self.view.epoch(), self.background.gc.consents.clone());
         Progress { is_done: progress.is_done && !self.fenced_out, ..progress }
     }
 }

@@ -121,7 +121,8 @@ impl Shard {
     /// layout) under which `from` sent it.
     ///
     /// Requests from an outdated epoch are ignored, because a sender that has lost its cluster record would act on an
-    /// old layout. Replies are accepted from any epoch, because they only describe the sender's stored data.
+    /// old layout. Replies are accepted from any epoch, because they only describe the sender's stored data. An absent
+    /// member is heard only in the current epoch, because no phase has waited for its requests or for its copies.
     pub(crate) fn admits(&self, from: NodeId, epoch: u64, message: &Message) -> bool {
         let is_reply = matches!(message.level(), Some(LevelBody::Acknowledged(_)))
             || matches!(
@@ -137,6 +138,7 @@ impl Shard {
         (self.view.is_active(from) || bug == InjectedBug::EvictedNodesHeard)
             && self.view.is_active(self.options.me)
             && (is_reply || epoch >= self.view.settled() || bug == InjectedBug::StaleEpochsHeard)
+            && (epoch >= self.view.epoch() || !self.view.is_absent(from) || bug == InjectedBug::AbsentMembersHeard)
     }
 
     /// Adapts the shard to a new revision of the cluster record, such as the next phase of a layout change. The new
@@ -149,11 +151,17 @@ impl Shard {
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let (view, me) = (self.view.clone(), self.options.me);
-        if before.epoch() < view.settled() || !view.is_active(me) {
+        let is_astray = view.has_left_epoch(me, before.epoch()) || !view.is_active(me);
+        if is_astray || view.is_absent(me) && before.settled() < view.settled() {
             // The cluster did not wait for these requests, so their quorums may belong to a layout that is gone.
             let missing = vec!["the current layout".to_string()];
             let error = |mutation| RequestError::Timeout { needed: 0, got: 0, missing: missing.clone(), mutation };
             self.fail_requests(now, out, error);
+        }
+        if view.is_absent(me) {
+            view.peers_of(me).for_each(|member| self.background.repair.anti_entropy.hear_anew(member.id));
+        }
+        if is_astray {
             // This node may have counted itself as in sync with owners that are not the real ones.
             self.replica.restart_bootstrap();
         }
@@ -168,17 +176,32 @@ impl Shard {
         scrubber.scrub.cancel();
         repair.change_epoch(cx, before);
         handover.plan(cx)?;
+        self.adopt_fences(now, overlay, out)?;
         self.with_serial(now, overlay, out, |serial, cx| serial.change_epoch(cx, before))?;
         let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
         coordinator.restart_reads(&mut cx, |partition| !before.owners(partition).eq(view.owners(partition)))
     }
 
-    /// Handles the news that peer `by` has fenced this node (excluded it for being down too long): raises an alarm,
-    /// fails all in-flight requests and refuses new ones.
-    pub(super) fn fence_out(&mut self, now: Now, by: NodeId, out: &mut Effects) {
+    /// Applies the fences in the cluster record, which may include this node's own store.
+    pub(super) fn adopt_fences(
+        &mut self,
+        now: Now,
+        overlay: &mut Overlay,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
+        if self.view.attendance().is_fenced(self.options.me, self.options.store) {
+            self.fence_out(now, None, out);
+        }
+        let (Background { gc, .. }, cx) = &mut self.split_background(now, overlay, out);
+        gc.adopt_fences(cx)
+    }
+
+    /// Handles the news that the peer `by`, or else the cluster record, has fenced this node (excluded it for being down too
+    /// long): raises an alarm, fails all in-flight requests and refuses new ones.
+    pub(super) fn fence_out(&mut self, now: Now, by: Option<NodeId>, out: &mut Effects) {
         self.fenced_out = true;
         let name = self.view.name_of(self.options.me).to_string();
-        let by = self.view.name_of(by);
+        let by = by.map_or("the cluster", |by| self.view.name_of(by));
         self.alarms.push(format!("{by} has fenced this node: {FENCED_OUT}"));
         self.fail_requests(now, out, |mutation| RequestError::StoreFailed {
             node: name.clone(),

@@ -1,5 +1,6 @@
 //! Tests of whole shards that need the private operations, with a harness that delays messages and counts store reads.
 
+mod absences;
 mod availability;
 mod bundles;
 mod busy_key;

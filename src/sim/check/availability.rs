@@ -57,7 +57,7 @@ pub(crate) fn check(
         && !consistency.owners_only
         && consistency.durable.is_none()
         && call.request.timeout_us >= DEFAULT_TIMEOUT_US
-        && world.moves.is_none()
+        && !world.changes_layout()
         && run.weather == NetworkConditions::FAIR
         && run.one_time
         && world.now_us < run.hurt_us

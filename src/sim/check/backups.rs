@@ -42,7 +42,7 @@ pub(crate) fn due(
                 !world.exempts_event(Exemption::CopyLost, began_us, is_lost)
             }
             false => {
-                call.owner_acks() * 2 > world.placement().owner_count()
+                call.owner_acks() * 2 > usize::from(world.plan.replicas).min(world.nodes.len())
                     && call.receipt.as_ref().is_some_and(|receipt| !receipt.duplicate && !receipt.unchanged)
                     && !world.ghost.had_no_effect(call.op_id())
                     && !super::has_lost_copy(world, call, ended_us)

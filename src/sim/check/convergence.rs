@@ -134,7 +134,7 @@ pub fn idle(world: &World) -> Result<(), String> {
     const FENCED: &str = "members_fenced_total";
     let fences = |shard: &Shard| shard.status().stats.get(FENCED) > 0;
     let fenced = || world.coverage.contains_key(FENCED) || world.nodes.iter().flat_map(Node::shards).any(fences);
-    let may_lack = LOSING.iter().any(suffered) || fenced() || world.moves.is_some();
+    let may_lack = LOSING.iter().any(suffered) || fenced() || world.changes_layout();
     for (at, node) in world.nodes.iter().enumerate().filter(|(at, _)| !world.is_gone(*at)) {
         if !node.is_running() {
             return Err(format!("node {at} is down"));

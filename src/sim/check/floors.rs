@@ -35,6 +35,11 @@ use crate::sim::world::World;
 use crate::storage::{Batch, Op, Space, Storage, StoreError};
 use crate::wire::codec;
 
+/// Returns the members of which `node` has fenced a store.
+pub(super) fn fences_of(world: &World, node: usize) -> BTreeSet<NodeId> {
+    read(world, node, |disk| fence::inspect(disk)).into_iter().map(|(member, _)| member).collect_tree()
+}
+
 /// Checks that it is safe for node `at` to start collecting garbage within the bounds `cut` (rules 1 to 3 of this
 /// module): no older write can still appear, and every owner has applied the existing ones. `since_us` is when its GC
 /// round started.
@@ -43,18 +48,20 @@ pub fn cut(world: &World, at: usize, partition: Partition, cut: &GcBounds, since
     let forgot = |node: usize| super::has_forgotten(world, node, since_us);
     let view = world.view_of_shard(at, partition);
     // A node that lost its record collects by a layout that the others have left.
-    if world.exempts_event(Exemption::ForgottenState, at as u64, view.epoch() < world.placement().settled()) {
+    if world.exempts_event(
+        Exemption::ForgottenState,
+        at as u64,
+        world.placement().has_left_epoch(world.nodes[at].id, view.epoch()),
+    ) {
         return Ok(());
     }
     let all = (0..world.nodes.len()).filter(|node| view.is_active(world.nodes[*node].id));
-    let fences_of = |node: usize| -> BTreeSet<NodeId> {
-        let fences = read(world, node, |disk| fence::inspect(disk));
-        fences.into_iter().map(|(member, _)| member).collect_tree()
-    };
+    let fences_of = |node: usize| fences_of(world, node);
     let fenced = fences_of(at);
     let is_fenced =
         |node: usize| world.exempts_event(Exemption::FencedMember, node as u64, fenced.contains(&world.nodes[node].id));
-    let circle = all.clone().filter(|member| !view.is_outside_circle(partition, world.nodes[*member].id));
+    let may_write = |id: NodeId| !view.is_outside_circle(partition, id) || view.is_absent(id);
+    let circle = all.clone().filter(|member| may_write(world.nodes[*member].id));
     for member in circle.filter(|member| oracle.promised(*member, partition) < cut.floor && !forgot(*member)) {
         let id = world.nodes[member].id;
         let mut others = all.clone().filter(|other| !is_fenced(*other) && !forgot(*other));

@@ -4,17 +4,19 @@
 //! 1. Each epoch has one record, and an upgrade is finalized only if no member runs the first release. Only an
 //!    operator finalizes a cluster in which a store of an earlier release remains.
 //! 2. A Paxos vote is on disk before it is sent, and a node that lost its disk never falls behind a vote it has sent.
-//! 3. A phase of a change ends only when every active member has reached it and has no earlier request in flight.
-//! 4. When reads move to the new owners, those have every write that an owner acknowledged before the catch-up phase
-//!    began, and the write's operation ID.
+//! 3. A phase of a change ends only when every present member has reached it and has no earlier request in flight.
+//! 4. When reads move to the new owners, those that are present have every write that a present owner acknowledged before
+//!    the catch-up phase began, and the write's operation ID.
 //! 5. While the old and the new layout both apply, a write with `owners_only` reaches its consistency level in both.
 //! 6. A node that lost its record gets no acknowledgement from other nodes, and must catch up again afterwards. No node
 //!    accepts messages from an evicted node.
-//! 7. An old copy is deleted only when every current owner has fsynced its writes. A hint is deleted only after it was
+//! 7. An old copy is deleted only when its replacements or all current owners have fsynced its writes. A majority suffices in an
+//!    abort, beside a fenced owner, and beside an absent one for a member that leaves. A hint is deleted only after it was
 //!    sent on or applied. A member that leaves the cluster or a circle has no hints, unless all owners of their partition are evicted.
 //! 8. A node with an old copy promises no GC watermark. If a partition's first owner changes while an increment with a
 //!    client's operation ID is in flight, only the earlier first owner may add the increment to its running total.
-//! 9. After healing, every command and change ends, every node has the last record, and no old copy remains.
+//! 9. After healing, every command and change ends, every node has the last record, and no old copy or absent
+//!    member remains.
 
 use super::super::history::{Call, End};
 use super::super::world::World;
@@ -64,7 +66,7 @@ pub(crate) fn record(world: &World, record: &Record) -> Result<(), String> {
     if record.settled != before.record.epoch || record.settled == 0 {
         return Ok(());
     }
-    for member in world.members() {
+    for member in world.present_members() {
         if moves.reached.get(&member) < Some(&record.settled) {
             return Err(format!("epoch {} ended before node {member} reached it", record.settled));
         }
@@ -90,10 +92,14 @@ pub(crate) fn record(world: &World, record: &Record) -> Result<(), String> {
 /// Checks that the new owners have every acknowledged write and its operation ID when reads move to them (rule 4).
 /// `view` is the placement of the catch-up phase, which began at `since_us`.
 fn caught_up(world: &World, view: &View, since_us: u64) -> Result<(), String> {
+    let is_on_present_owner = |call: &Call| {
+        let mut acks = call.receipt.iter().flat_map(|receipt| &receipt.acks);
+        acks.any(|ack| ack.stand_in_for.is_none() && !view.is_absent(ack.node))
+    };
     let is_due = |call: &&Call| {
         call.end == End::Acked
             && call.ended_us < since_us
-            && call.owner_acks() > 0
+            && is_on_present_owner(call)
             && call.receipt.as_ref().is_some_and(|receipt| !receipt.unchanged)
             && world.ghost.minted(call.op_id()).next().is_some()
     };
@@ -102,7 +108,7 @@ fn caught_up(world: &World, view: &View, since_us: u64) -> Result<(), String> {
         has_lost_copy(world, call, world.now_us)
             || world.exempts(Exemption::RepeatedWrite, call, is_duplicate || !world.ghost.is_single(call.op_id()))
     };
-    for node in world.members() {
+    for node in world.present_members() {
         let knowledge = floors::read(world, node, |disk| Knowledge::read(disk, world.plan.partitions));
         let id = world.nodes[node].id;
         let is_new = |partition| view.co_owners(partition).contains(&id) && !view.is_owner(partition, id);
@@ -130,7 +136,7 @@ fn caught_up(world: &World, view: &View, since_us: u64) -> Result<(), String> {
 
 fn left_without_hints(world: &World, record: &Record) -> Result<(), String> {
     let next = View::of_record(record);
-    for node in world.members() {
+    for node in world.members().into_iter().filter(|node| !record.is_absent(world.nodes[*node].id)) {
         let (id, mut has_hints) = (world.nodes[node].id, false);
         floors::read(world, node, |disk| {
             disk.scan(Space::Hints, &[], &[u8::MAX; 32], &mut |key, _| {
@@ -215,6 +221,7 @@ pub(crate) fn reply(
     let is_checked = is_joint(&first.view)
         && is_joint(&last.view)
         && last.record.epoch <= first.record.epoch + 1
+        && !last.record.is_absent(me)
         && consistency.owners_only
         && matches!(consistency.write, Level::Quorum | Level::All)
         && !receipt.unchanged
@@ -265,16 +272,26 @@ pub(crate) fn released(
     let Some(decided) = world.moves.as_ref().map(|moves| &moves.epochs[&epoch]) else { return Ok(()) };
     // The holders of a later epoch may have taken over in turn.
     let is_holder = |node: &NodeId| decided.view.is_active(*node) && world.placement().is_holder(partition, *node);
-    for holder in decided.view.holders(partition).filter(is_holder).filter_map(|node| world.number_of(node)) {
+    let (view, me) = (&decided.view, world.nodes[at].id);
+    let lacks_copy = |node: &NodeId| {
+        let Some(holder) = world.number_of(*node).filter(|_| is_holder(node)) else { return false };
         let durable =
             context_after_start(&world.nodes[holder].disk.durable_copy(), partition).expect("the copy has no faults");
-        if !durable.covers(seen)
+        !durable.covers(seen)
             && !world.exempts_event(Exemption::CopyLost, decided.at_us, world.ghost.forgot_since(holder, decided.at_us))
-        {
-            return Err(format!("node {at} deletes {seen:?} of {partition:?}; node {holder} has synced {durable:?}"));
-        }
+    };
+    let lacking: Vec<NodeId> = view.holders(partition).filter(lacks_copy).collect();
+    let is_replaced = view.was_owner(partition, me)
+        && view.replacements(partition).is_some_and(|newcomers| newcomers.iter().all(|node| !lacking.contains(node)));
+    let is_dispensable = |node: &NodeId| {
+        let is_fenced = floors::fences_of(world, at).contains(node);
+        view.is_aborting() || is_fenced || view.is_absent(*node) && view.layout.member(me).is_none()
+    };
+    let has_majority = lacking.len() * 2 < view.holders(partition).count() && lacking.iter().all(is_dispensable);
+    match lacking.is_empty() || is_replaced || has_majority {
+        true => Ok(()),
+        false => Err(format!("node {at} deletes {seen:?} of {partition:?}, which {lacking:?} have not synced")),
     }
-    Ok(())
 }
 
 /// Checks that node `at` has passed on or applied every hint that `batch` deletes (rule 7).
@@ -333,7 +350,7 @@ pub(crate) fn sent(world: &World, (at, epoch): (usize, u64), message: &PeerMessa
 /// a partition that it does not own (rule 9).
 pub(crate) fn ended(world: &World) -> Result<(), String> {
     let Some(latest) = world.moves.as_ref().map(|moves| moves.latest()) else { return Ok(()) };
-    if !latest.record.is_stable() {
+    if !latest.record.is_stable() || !latest.record.evicted.is_empty() || !latest.record.attendance.absent.is_empty() {
         let progress =
             |node: usize| (node, world.nodes[node].shards().map(|shard| shard.progress()).collect::<Vec<_>>());
         let progress: Vec<_> = world.members().into_iter().map(progress).collect();

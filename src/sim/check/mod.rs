@@ -206,7 +206,9 @@ fn may_have_held(world: &World, node: usize, key: &Key, from_us: u64, to_us: u64
 /// Returns true if a view that a member may have used between these times passes `test`.
 fn any_view_between(world: &World, from_us: u64, to_us: u64, test: impl Fn(&View) -> bool) -> bool {
     let Some(moves) = &world.moves else { return test(world.placement()) };
-    let in_use = moves.epochs.range(moves.at(from_us).record.settled.saturating_sub(1)..);
+    let record = &moves.at(from_us).record;
+    let reached = record.attendance.absent.values().map(|absent| absent.reached).fold(record.settled, u64::min);
+    let in_use = moves.epochs.range(reached.saturating_sub(1)..);
     in_use.take_while(|(_, it)| it.at_us <= to_us).any(|(_, it)| test(&it.view))
 }
 
@@ -342,7 +344,7 @@ fn owners_read(world: &World, consistency: Consistency, receipt: &Receipt) -> us
 
 /// Returns true if no fallback node can answer in place of an owner.
 fn counts_only_owners(world: &World, consistency: Consistency) -> bool {
-    consistency.owners_only || world.moves.is_none() && world.nodes.len() == usize::from(world.plan.replicas)
+    consistency.owners_only || !world.changes_layout() && world.nodes.len() == usize::from(world.plan.replicas)
 }
 
 /// The rows of every key of a client, read from its first owner after the replicas have converged.

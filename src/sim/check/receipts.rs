@@ -84,7 +84,7 @@ fn absence_meets_level(world: &World, call: &Call, response: &Response) -> Resul
         (b'h', Op::HashRemove { fields }, Ok(Reply::Integer(0))) => (Component::Field, fields),
         _ => return Ok(()),
     };
-    if world.moves.is_some() || !counts_only_owners(world, consistency) || has_lost_copy(world, call, world.now_us) {
+    if world.changes_layout() || !counts_only_owners(world, consistency) || has_lost_copy(world, call, world.now_us) {
         return Ok(());
     }
     let (partition, ledger) = (world.partition_of(key), &world.ghost.ledger);

@@ -104,6 +104,15 @@ impl Votes {
         self.replaced.retain(|(node, _), _| *node != at);
     }
 
+    /// Like [`Self::lose_disk`], for one partition.
+    pub fn lose_partition(&mut self, at: usize, partition: Partition) {
+        self.recovering.insert((at, partition));
+        let decided = self.decided.iter_mut().filter(|((of, _), _)| *of == partition);
+        decided.for_each(|(_, decided)| _ = decided.alone_in.take_if(|(node, _)| *node == at));
+        self.stored.remove(&(at, partition));
+        self.replaced.remove(&(at, partition));
+    }
+
     /// Forgets the positions that node `at` has decided alone after its commit number `kept`, which a power cut has
     /// undone. The node had not fsynced them, and so had not reported them. Returns the first such position of each
     /// partition.
@@ -299,7 +308,7 @@ impl Votes {
     pub fn moved(&self, world: &World, view: &View, since_us: u64) -> Result<(), String> {
         for partition in (0..world.plan.partitions).map(Partition) {
             let Some((_, due)) = self.after(partition, 0).rfind(|(_, held)| held.at_us < since_us) else { continue };
-            let is_new = |node: &&NodeId| view.is_active(**node) && !view.is_owner(partition, **node);
+            let is_new = |node: &&NodeId| view.is_present(**node) && !view.is_owner(partition, **node);
             for node in view.co_owners(partition).iter().filter(is_new).filter_map(|node| world.number_of(*node)) {
                 let accepted = self.stored.get(&(node, partition)).and_then(|vote| vote.accepted);
                 if accepted < due.round && !has_forgotten(world, node, since_us) {

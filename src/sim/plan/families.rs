@@ -6,6 +6,9 @@ use crate::sim::random::Random;
 use crate::sim::redis::ORDER;
 use crate::sim::typed_load;
 
+/// The time that the members need to notice an absence and to agree on a fence, besides the maximum downtime.
+const FENCE_DELAY_US: u64 = 2_000_000;
+
 impl Plan {
     /// Turns the plan into a test of write ordering: message loss is the only fault, clocks are far apart, and all
     /// clients write the same few keys.
@@ -178,8 +181,7 @@ impl Plan {
     }
 
     /// Turns the plan into a test of layout changes. Its nodes are the machines from which the simulated operator
-    /// builds layouts (`world::operator`). A change waits for every member, so most runs keep only some of their
-    /// faults.
+    /// builds layouts (`world::operator`). Faults delay a change, so most runs keep only some of them.
     pub(in crate::sim) fn of_moves(mut self, draw: &mut Random) -> Self {
         let (nodes, kept_ppm) = (draw.between(4, 6) as usize, *draw.pick(&[0, 200_000, 400_000, 1_000_000]));
         self.faults.retain(|_| draw.chance(kept_ppm));
@@ -187,6 +189,11 @@ impl Plan {
             [fault.node, fault.other] = [0; 2].map(|_: usize| draw.below(nodes as u64) as usize);
         }
         Self { nodes, replicas: 3, ..self }
+    }
+
+    /// Lengthens the faults' phase, so that whole layout changes fit into a member's absence.
+    pub(in crate::sim) fn with_time_for_absences(self) -> Self {
+        Self { hurt_us: self.hurt_us.max(18_000_000), ..self }
     }
 
     /// Turns the plan into a test of members that lose their cluster record while garbage is collected.
@@ -348,6 +355,11 @@ impl Plan {
             });
         }
         self
+    }
+
+    /// Returns true if a fault can keep a member away for long enough that the cluster record fences it.
+    pub(in crate::sim) fn has_fenceable_absence(&self) -> bool {
+        self.horizon_us > 0 && self.faults.iter().any(|fault| fault.for_us > self.horizon_us + FENCE_DELAY_US)
     }
 
     pub(super) fn of_absences(self, draw: &mut Random) -> Self {

@@ -151,6 +151,8 @@ named_enum! {
         Heals = "heals",
         /// Large values fill links of limited bandwidth in a healthy cluster, which must keep its serial order and its first owners.
         Bandwidth = "bandwidth",
+        /// Layout changes beside members that are stopped, or cut off with their clients.
+        AbsentMembers = "absent_members",
     }
 }
 
@@ -290,6 +292,7 @@ impl Plan {
             }
             Aim::LostCopies => usual.of_lost_copies(&mut draw),
             Aim::Moves => usual.of_moves(&mut draw),
+            Aim::AbsentMembers => usual.of_moves(&mut draw).with_time_for_absences(),
             Aim::Backups => usual.of_backups(&mut draw),
             Aim::SortedSets => usual.of_sorted_sets(&mut draw),
             Aim::SortedSetMoves => usual.of_moves(&mut draw).with_sorted_sets(&mut draw),

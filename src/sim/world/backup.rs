@@ -12,10 +12,12 @@ use super::events::Event;
 use crate::data::collect::CollectTree;
 use crate::data::id::{Dot, Incarnation, OpId, Partition, StoreId};
 use crate::data::mutation::Delta;
-use crate::node::backup::{Coverage, HintLease, Inventory, LEASE_US, restore_batch, restored_record};
+use crate::node::backup::{Coverage, HintLease, Inventory, LEASE_US, co_owner_batch, restore_batch, restored_record};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::last_stop::StopMark;
 use crate::node::serial::inspect_vote;
+use crate::ring::capability::Capability;
+use crate::ring::layout::Layout;
 use crate::ring::record::{RECORD_VERSION, Record};
 use crate::ring::view::View;
 use crate::sim::check::backups::{self, RestoreChecker};
@@ -37,6 +39,8 @@ const GAP_POLL_US: usize = 1_000;
 
 /// A finished backup.
 struct Backup {
+    /// The layout that served reads.
+    layout: Layout,
     checkpoints: BTreeMap<usize, SimDisk>,
     is_complete: bool,
     began_us: u64,
@@ -69,8 +73,10 @@ impl World {
     /// backup has succeeded.
     pub(crate) fn run_with_restore(&mut self, seed: u64) -> Option<RestoreChecker> {
         let mut random = Random::new(seed).fork("backup");
-        // The layout stays as it is until the restore.
-        self.queue.retain(|_, event| !matches!(event, Event::Operate));
+        // In half of the runs, the layout stays as it is until the restore.
+        if !self.placement().has(Capability::BackupsInChanges) || random.fork("changes").chance(500_000) {
+            self.queue.retain(|_, event| !matches!(event, Event::Operate));
+        }
         self.run_until(random.between(self.plan.hurt_us / 10, self.plan.hurt_us / 2));
         let backup = (0..ATTEMPTS_MAX).find_map(|_| self.back_up(&mut random));
         self.run_until(self.now_us + random.below(1_500_000));
@@ -85,10 +91,12 @@ impl World {
         let (began_us, held) = (self.now_us, (0..self.nodes.len()).map(|at| self.knowledge(at)).collect());
         // A short lease sometimes expires before the checkpoint.
         let lease_us = *random.pick(&[1_500_000, LEASE_US, LEASE_US, LEASE_US]);
-        let mut leases = Vec::new();
+        let (mut leases, view) = (Vec::new(), self.placement().clone());
         for at in self.members() {
             self.run_until(self.now_us + random.below(50_000));
-            if self.nodes[at].is_running() && !self.nodes[at].failed {
+            let node = &self.nodes[at];
+            let takes_part = view.layout.member(node.id).is_some() && node.placement.epoch() == view.epoch();
+            if node.is_running() && !node.failed && takes_part {
                 let lease = HintLease::default();
                 lease.grant(self.now_of(at).mono_us + lease_us);
                 for lane in &mut self.nodes[at].lanes {
@@ -110,7 +118,12 @@ impl World {
                 }
             }
             let node = &self.nodes[at];
-            if !lease.release(self.now_of(at).mono_us) || node.process != process || !node.is_running() || node.failed {
+            if !lease.release(self.now_of(at).mono_us)
+                || node.process != process
+                || !node.is_running()
+                || node.failed
+                || node.placement.epoch() != view.epoch()
+            {
                 leases.iter().for_each(|(.., lease)| lease.grant(0));
                 self.count("sim_backups_interrupted", 1);
                 return None;
@@ -124,11 +137,12 @@ impl World {
         if let Some(problem) = inventories.values().find_map(|inventory| inventory.difference(inventory)) {
             self.violate("backups", format!("verification would reject a checkpoint: {problem}"));
         }
-        let coverage = Coverage::of(self.placement(), &inventories);
+        let coverage = Coverage::of(&view, &inventories);
         self.count(if coverage.is_ok() { "sim_backups_made" } else { "sim_backups_without_majority" }, 1);
         let Coverage { included, is_complete } = coverage.ok()?;
         checkpoints.retain(|at, _| included.contains(&self.nodes[*at].id));
-        Some(Backup { checkpoints, is_complete, began_us, ended_us: self.now_us, held })
+        self.count("sim_backups_in_changes", view.phase().is_some().into());
+        Some(Backup { layout: (*view.layout).clone(), checkpoints, is_complete, began_us, ended_us: self.now_us, held })
     }
 
     fn has_serial_gap(&self, at: usize) -> bool {
@@ -146,7 +160,9 @@ impl World {
         let (all, members) = (0..self.nodes.len(), self.members());
         let due = backups::due(self, &backup.held, (backup.began_us, backup.ended_us), backup.is_complete);
         let before: Vec<Knowledge> = all.clone().map(|at| self.knowledge(at)).collect();
-        let old = Record::first((*self.base.layout).clone());
+        // The checkers know the records by their epochs, so the restored cluster continues the numbers.
+        let epoch = if self.moves.is_some() { self.placement().epoch() } else { 0 };
+        let old = Record { epoch, ..Record::first(backup.layout.clone()) };
         let mut record = restored_record(
             "backup",
             "restore",
@@ -168,6 +184,8 @@ impl World {
         for at in all.clone() {
             self.kill(at, false, random.between(1_000, 500_000));
             let disk = backup.checkpoints.remove(&at).unwrap_or_default();
+            let dropped = co_owner_batch(&disk, self.nodes[at].id).expect("the copy has no faults");
+            disk.commit(&dropped, true).expect("the copy has no faults");
             let mut batch = restore_batch(&disk, record.clone()).expect("the copy has no faults");
             if self.planted == InjectedBug::RestoreOmitsContexts {
                 batch.delete_range(Space::Meta, &b"s"[..], &b"t"[..]);
@@ -262,6 +280,10 @@ impl World {
         moves.epochs.insert(record.epoch, Decided { view: View::of_record(&record), record, at_us: self.now_us });
         let view = &moves.latest().view;
         self.nodes.iter_mut().for_each(|node| node.placement = view.clone());
-        self.after(100_000, Event::Operate);
+        (moves.gone, moves.commands, moves.votes) = Default::default();
+        self.queue.retain(|_, event| !matches!(event, Event::Operate));
+        if self.changes_layout() {
+            self.after(100_000, Event::Operate);
+        }
     }
 }

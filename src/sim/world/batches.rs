@@ -144,8 +144,11 @@ impl World {
         let (core, mut overlay) = (&mut held.core, Overlay::new(&store as &dyn Storage));
         let (epoch_before, size) = (core.shard.epoch(), size.with_backlog_of(core));
         let mut out = Effects::new(epoch_before);
-        run(core, now, (Loader(is_cold.then_some(&disk)), &mut overlay), &mut out)?;
-        core.end(&mut overlay, &mut out);
+        node.disk.check_sums(true);
+        let result = run(core, now, (Loader(is_cold.then_some(&disk)), &mut overlay), &mut out);
+        let result = result.map(|()| core.end(&mut overlay, &mut out));
+        node.disk.check_sums(false);
+        result?;
         // A real store is wrapped in `FailStop`, which refuses the commit after any failed read. `end` relies on that,
         // because it cannot return an error.
         node.disk.take_error().map_or(Ok(()), Err)?;

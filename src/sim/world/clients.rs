@@ -174,7 +174,7 @@ impl World {
     pub(super) fn send_try(&mut self, call: usize) {
         let mut node = self.load.below(self.nodes.len() as u64) as usize;
         // Most clients know the current layout.
-        if self.moves.is_some() && self.load.chance(900_000) {
+        if self.changes_layout() && self.load.chance(900_000) {
             let members = self.members();
             node = *self.load.pick(&members);
         }

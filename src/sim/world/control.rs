@@ -1,6 +1,7 @@
 //! Runs each node's control plane as the host does, and carries its messages.
 //!
-//! Only the `moves` scenarios have control planes. In all others the layout is fixed.
+//! The `moves` scenarios have control planes and an operator. In all others the layout is fixed, and the nodes have control
+//! planes only if a member can be down for long enough to be fenced.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +12,12 @@ use crate::data::collect::CollectTree;
 use crate::data::id::{Dot, NodeId, Partition, StoreId, hash64};
 use crate::node::control::{Control, ControlOutbox, ControlState, TICK_US};
 use crate::node::event::{Event as Input, News};
+use crate::node::handover::Progress;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::capability::Capability;
 use crate::ring::record::{Command, Record};
 use crate::ring::view::View;
+use crate::sim::Layouts;
 use crate::sim::check::layouts;
 use crate::sim::level_load;
 use crate::sim::random::Random;
@@ -48,8 +51,8 @@ pub(crate) struct Moves {
     pub may_finalize: bool,
     /// Set in the runs in which several members are lost at once.
     pub disasters: Option<Random>,
-    /// True if the operator changes the layout only once, and then wipes members.
-    pub changes_once: bool,
+    /// What the operator does. With a fixed layout, the control planes only count downtimes and fence members.
+    pub layouts: Layouts,
     /// The nodes that never start again. In a large cluster, these are the members that were evicted while they were stopped.
     pub gone: BTreeSet<usize>,
     pub random: Random,
@@ -122,6 +125,8 @@ impl World {
         let waits = (level_load::has_levels(&self.plan) || is_sole || has_circles) && moves.reached.get(&at) > Some(&0);
         node.control = Some(
             Control::new(node.id, state, moves.random.draw(), self.planted)
+                .with_store(node.store)
+                .with_horizon(self.plan.horizon_us)
                 .with_founder_mark(has_mark)
                 .with_empty_store(waits)
                 .with_listening(false),
@@ -134,8 +139,8 @@ impl World {
         let node = &self.nodes[at];
         let up = self.nodes.iter().zip(&node.up).filter(|(_, up)| **up).map(|(node, _)| node.id).collect_tree();
         let epoch = node.placement.epoch();
-        let finished =
-            node.lanes.iter().all(|lane| lane.progress.is_done && lane.progress.epoch == epoch).then_some(epoch);
+        let progress = Progress::of_node(epoch, node.lanes.iter().map(|lane| lane.progress.clone()));
+        let finished = progress.is_done.then_some(epoch);
         let process = node.process;
         let meets_old_release = self.moves.iter().flat_map(|moves| &moves.old_release).any(|old| node.up[*old]);
         self.after(TICK_US, Event::ControlTick { node: at, process });
@@ -143,6 +148,7 @@ impl World {
             if meets_old_release {
                 control.stop_founding(out);
             }
+            control.observe(progress);
             control.tick(now_us, up, finished, out);
         });
     }
@@ -223,8 +229,14 @@ impl World {
         let old_version = moves.latest().record.version;
         let is_recovery = record.epoch > moves.latest().record.epoch + 1;
         let latest = &moves.latest().record;
-        let is_setting =
-            record.change.is_some() && record.phase() == latest.phase() && record.evicted == latest.evicted;
+        let is_setting = record.change.is_some()
+            && record.phase() == latest.phase()
+            && record.evicted == latest.evicted
+            && record.attendance == latest.attendance;
+        let returns =
+            latest.attendance.absent.keys().filter(|node| record.is_active(**node) && !record.is_absent(**node));
+        let (returns, is_fence) = (returns.count() as u64, record.attendance.fenced != latest.attendance.fenced);
+        let ends_without = latest.change.is_some() && record.change.is_none() && !record.attendance.absent.is_empty();
         let decided = || Decided { record: record.clone(), view: View::of_record(record), at_us: self.now_us };
         moves.epochs.entry(record.epoch).or_insert_with(decided);
         // A new cluster has served nothing so far, so the checkers require the latest guarantees from the start.
@@ -236,6 +248,9 @@ impl World {
         if is_new {
             self.count(&format!("sim_finalized_from_{old_version}"), (record.version != old_version).into());
             self.count("sim_recoveries", is_recovery.into());
+            self.count("sim_absent_members_returned", returns);
+            self.count("sim_changes_beside_absent_members", ends_without.into());
+            self.count("sim_fences_recorded", is_fence.into());
             self.count("sim_settings_in_changes", is_setting.into());
             self.trace.line(|| format!("{:>10} {at} DECIDES {}", self.now_us, describe(record)));
             self.count(&format!("sim_phase_{}", record.phase().map_or("stable", |phase| phase.name())), 1);
@@ -290,7 +305,7 @@ impl World {
     /// requests in flight.
     pub(super) fn excuse_if_stale(&mut self, at: usize, partition: Partition) {
         let (view, latest, id) = (self.view_of_shard(at, partition), self.placement(), self.nodes[at].id);
-        if view.takes_requests(id) && (view.epoch() < latest.settled() || !latest.is_active(id)) {
+        if view.takes_requests(id) && (latest.has_left_epoch(id, view.epoch()) || !latest.is_active(id)) {
             // The first time covers a reply in this batch, and the second the reply's way to the client.
             for at_us in [self.now_us, self.now_us + 1_000] {
                 self.ghost.losses.extend([(at_us, at), (at_us, usize::MAX)]);
@@ -307,6 +322,11 @@ impl World {
     /// Returns the placement that node `at` uses in `epoch`.
     pub(crate) fn view_in(&self, at: usize, epoch: Option<u64>) -> &View {
         self.moves.as_ref().zip(epoch).map_or(&self.nodes[at].placement, |(moves, epoch)| &moves.epochs[&epoch].view)
+    }
+
+    /// Returns true if an operator changes the layout in this run.
+    pub(crate) fn changes_layout(&self) -> bool {
+        self.moves.as_ref().is_some_and(|moves| moves.layouts != Layouts::Fixed)
     }
 
     /// Returns true if node `at` never starts again.
@@ -335,6 +355,11 @@ impl World {
         self.moves.as_ref().map_or(&self.base, |moves| &moves.latest().view)
     }
 
+    /// Returns the members for which the phases of a layout change wait, according to the latest cluster record.
+    pub(crate) fn present_members(&self) -> Vec<usize> {
+        self.members().into_iter().filter(|node| self.placement().is_present(self.nodes[*node].id)).collect()
+    }
+
     /// Returns the nodes that are members, and not declared dead, according to the latest cluster record.
     pub(crate) fn members(&self) -> Vec<usize> {
         (0..self.nodes.len()).filter(|node| self.placement().is_active(self.nodes[*node].id)).collect()
@@ -355,7 +380,7 @@ impl Moves {
             may_finalize: is_old && old_release.is_empty() && history.chance(500_000),
             disasters: history.chance(250_000).then_some(history),
             epochs: BTreeMap::from([Record::first(first.layout.clone()), first].map(decided)),
-            changes_once: false,
+            layouts: Layouts::Changing,
             gone: BTreeSet::new(),
             votes: BTreeMap::new(),
             reached: BTreeMap::new(),
@@ -374,5 +399,11 @@ fn describe(record: &Record) -> String {
         format!("N={} {}", layout.replicas, names.join(","))
     };
     let other = record.change.as_ref().map(|change| (change.phase, names(&change.other)));
-    format!("epoch {}: {} {other:?}, evicted {:?}", record.epoch, names(&record.layout), record.evicted)
+    format!(
+        "epoch {}: {} {other:?}, evicted {:?}, {:?}",
+        record.epoch,
+        names(&record.layout),
+        record.evicted,
+        record.attendance
+    )
 }

@@ -98,6 +98,10 @@ pub(super) enum Event {
         node: usize,
         down_us: u64,
     },
+    /// A stored row is damaged.
+    Rot {
+        draw: u64,
+    },
     /// A failing disk starts working again, and its node restarts if the failure stopped it.
     RepairDisk {
         node: usize,

@@ -45,7 +45,7 @@ impl World {
             Kind::Restart => self.restart_cleanly(node, down_us),
             Kind::Wipe => {
                 // The votes of serial commands and of layout changes tolerate a wipe only while all nodes are running.
-                let has_votes = self.moves.is_some() || has_serial(&self.plan);
+                let has_votes = self.changes_layout() || has_serial(&self.plan);
                 let is_risky = has_votes && !self.nodes.iter().all(|node| node.is_running());
                 if self.nodes[node].is_running()
                     && !self.exempts_event(Exemption::VotesAtRisk, self.now_us, is_risky)

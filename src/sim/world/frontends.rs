@@ -135,7 +135,7 @@ impl World {
         let fair = NetworkConditions { delay_max_us: self.plan.weather.delay_max_us, ..NetworkConditions::FAIR };
         let faults = self.plan.faults.iter().filter(|fault| fault.at_us <= to_us && from_us <= end_us(fault));
         let has_crashes = self.plan.crash_at_turn_ppm > 0 || self.ghost.forgot_between(from_us, to_us);
-        (!has_crashes && self.plan.weather == fair && self.moves.is_none())
+        (!has_crashes && self.plan.weather == fair && !self.changes_layout())
             .then(|| faults.map(|fault| fault.kind).collect())
     }
 

@@ -147,7 +147,7 @@ impl World {
             held.script = self.draw_script(&held, kinds).into();
         }
         let mut step = held.script.pop_front()?;
-        let (random, has_policies) = (&mut self.levels.load, self.moves.is_none());
+        let (has_policies, random) = (!self.changes_layout(), &mut self.levels.load);
         let wish = policy_load::is_on(&self.plan)
             .then(|| policy_load::draw_wish(random, &self.plan, has_policies, &mut step))
             .flatten();

@@ -8,6 +8,7 @@ mod backup;
 mod batches;
 mod clients;
 mod control;
+mod damage;
 mod disasters;
 mod events;
 mod faults;
@@ -229,7 +230,12 @@ impl World {
         let first = if has_moves { operator::first_layout(&plan, &mut random.fork("first")) } else { layout(&plan) };
         let first = first_record(first, &plan, has_moves, &mut random.fork("version"));
         let base = View::of_record(&first);
-        let mut moves = has_moves.then(|| Moves::new(first, random.fork("moves")));
+        let may_fence = first.has(Capability::RecordedFences) && plan.has_fenceable_absence();
+        let mut moves = (has_moves || may_fence).then(|| Moves::new(first, random.fork("moves")));
+        moves
+            .iter_mut()
+            .filter(|_| !has_moves)
+            .for_each(|moves| (moves.layouts, moves.disasters) = (super::Layouts::Fixed, None));
         // Serial commands do not survive the loss of most owners.
         moves.iter_mut().filter(|_| level_load::has_serial(&plan)).for_each(|moves| moves.disasters = None);
         let ids: Vec<NodeId> = layout(&plan).members.iter().map(|member| member.id).collect();
@@ -330,6 +336,9 @@ impl World {
         world.after(0, Event::Scan);
         if has_moves {
             world.after(100_000, Event::Operate);
+        } else if let Some(moves) = &mut world.moves {
+            // An emptied node fetches the record, as one with the `join` setting does.
+            moves.configured.clear();
         }
         for fault in 0..world.plan.faults.len() {
             let at_us = world.plan.faults[fault].at_us;
@@ -362,6 +371,7 @@ impl World {
             self.nodes[node].slow_links_until = 0;
             self.nodes[node].gossip.is_stopping = false;
             self.nodes[node].low_until = 0;
+            self.nodes[node].disk.cure();
             self.nodes[node].disk.set_broken(Broken::Nothing);
             let pace = self.draw_replay_pace();
             self.nodes[node].shards_mut().for_each(|shard| shard.pace_replays(pace));
@@ -563,7 +573,7 @@ impl World {
                 }
             }
             Event::Start { node } => {
-                if !self.nodes[node].is_running() && !self.is_gone(node) {
+                if !self.nodes[node].is_running() && !self.is_gone(node) && self.repair_store(node) {
                     self.start(node);
                     self.announce_liveness(node);
                 }
@@ -593,6 +603,7 @@ impl World {
                     self.kill(node, false, down_us);
                 }
             }
+            Event::Rot { draw } => self.rot(draw),
             Event::RepairDisk { node, down_us } => {
                 self.nodes[node].disk.set_broken(Broken::Nothing);
                 if !self.healed && self.nodes[node].failed {

@@ -1,5 +1,6 @@
 //! The life cycle of a simulated node: starting, store failures, crashes and data loss.
 
+use super::damage;
 use super::events::Event;
 use super::frontends::is_frontend_ticket;
 use super::lanes::Lane;
@@ -201,6 +202,9 @@ impl World {
         self.trace.line(|| format!("{:>10} {at} fails: {error}", self.now_us));
         let (now, cause) = (self.now_of(at), error.to_string());
         self.nodes[at].failed = true;
+        if self.nodes[at].disk.damage_site().is_some() {
+            self.after(damage::RESTART_US, Event::RepairDisk { node: at, down_us: 10_000 });
+        }
         for lane in 0..self.nodes[at].lanes.len() {
             let out = self.nodes[at].lanes[lane].core.fail(now, cause.clone());
             self.flush((at, lane), out);

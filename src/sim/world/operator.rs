@@ -1,15 +1,18 @@
 //! The simulated operator: upgrades nodes, changes the layout and its settings at random, aborts changes and evicts stopped members.
+//! It also does so beside members that are stopped or cut off.
 
 use super::events::Event;
 use super::{World, layout};
 use crate::data::choices::Choices;
-use crate::data::id::Namespace;
+use crate::data::collect::CollectTree;
+use crate::data::id::{Namespace, NodeId};
 use crate::node::control::ControlState;
 use crate::ring::capability::Capability;
 use crate::ring::circle::Fallbacks;
 use crate::ring::layout::Layout;
 use crate::ring::policy::Policy;
-use crate::ring::record::{Command, LATEST_VERSION, Record};
+use crate::ring::record::{Command, LATEST_VERSION, Record, Transition};
+use crate::sim::Layouts;
 use crate::sim::exemption::Exemption;
 use crate::sim::level_load;
 use crate::sim::plan::Plan;
@@ -19,6 +22,8 @@ use crate::sim::random::Random;
 pub(super) const LARGE: usize = 10;
 /// The share of the operator's turns during a layout change in which a setting changes.
 const SETTINGS_PPM: u32 = 60_000;
+/// The share of the operator's turns in a healthy cluster in which members go away.
+const ABSENCES_PPM: u32 = 100_000;
 
 /// Returns a random layout over the plan's nodes, with at most the plan's number of replicas.
 pub(super) fn random_layout(plan: &Plan, random: &mut Random) -> Layout {
@@ -73,10 +78,13 @@ pub(super) fn first_layout(plan: &Plan, random: &mut Random) -> Layout {
 impl World {
     /// Takes one action as the operator, and schedules the next.
     pub(super) fn operate(&mut self) {
-        let Some(moves) = self.moves.as_mut().filter(|_| !self.healed) else { return };
+        if self.healed {
+            return self.finish_removal();
+        }
+        let Some(moves) = self.moves.as_mut() else { return };
         let mut random = Random::new(moves.random.draw());
         let (record, old) = (moves.latest().record.clone(), moves.old_release.first().copied());
-        let has_finished = moves.changes_once && record.layout.version > 1;
+        let has_finished = moves.layouts == Layouts::ChangingOnce && record.layout.version > 1;
         self.after(random.between(20_000, 600_000), Event::Operate);
         if let Some(old) = old.filter(|_| random.chance(700_000)) {
             if let Some(moves) = &mut self.moves {
@@ -99,6 +107,7 @@ impl World {
             return;
         }
         self.lose_machine(&record, &mut random.fork("machines"));
+        self.take_members_away(&record, &mut random.fork("absences"));
         // Sometimes two operators act at once, on different nodes.
         for _ in 0..1 + u64::from(random.chance(300_000)) {
             let at = *random.pick(&self.members());
@@ -109,6 +118,46 @@ impl World {
                     moves.may_finalize |= command == Command::Finalize;
                 }
                 self.command(at, command);
+            }
+        }
+    }
+
+    /// Removes the evicted members that an aborted removal has left in the layout, so that the run ends with all copies.
+    fn finish_removal(&mut self) {
+        let Some(record) = self.moves.as_ref().map(|moves| moves.latest().record.clone()) else { return };
+        self.after(500_000, Event::Operate);
+        if record.is_stable() && !record.evicted.is_empty() {
+            let mut layout = record.layout.successor();
+            layout.members.retain(|member| !record.evicted.contains(&member.id));
+            let voters: Vec<usize> = record.voters().filter_map(|node| self.number_of(node)).collect();
+            self.command(voters[(self.now_us / 500_000) as usize % voters.len()], Command::Apply(layout));
+        }
+    }
+
+    fn seeks_absences(&self) -> bool {
+        self.moves.as_ref().is_some_and(|moves| moves.layouts == Layouts::BesideAbsences)
+    }
+
+    /// Sometimes takes one or two members away for long enough that a layout change ends without them. They are either
+    /// stopped, or cut off with their clients.
+    fn take_members_away(&mut self, record: &Record, random: &mut Random) {
+        let is_whole = self.nodes.iter().all(|node| node.is_running()) && record.attendance.absent.is_empty();
+        let is_due = self.seeks_absences() && record.layout.replicas >= 3 || random.chance(ABSENCES_PPM);
+        let is_cut_already = self.cut.iter().flatten().any(|until_us| *until_us > self.now_us);
+        if !record.has(Capability::Absences) || !is_whole || is_cut_already || !is_due {
+            return;
+        }
+        let (members, for_us) = (self.members(), random.between(4_000_000, 14_000_000));
+        let away: Vec<usize> = (0..*random.pick(&[1, 1, 1, 1, 1, 2])).map(|_| *random.pick(&members)).collect();
+        let is_cut = random.chance(650_000);
+        self.trace.line(|| format!("{:>10} ABSENCE of {away:?} for {for_us}; cut: {is_cut}", self.now_us));
+        self.count(if is_cut { "sim_members_cut_off" } else { "sim_members_stopped" }, 1);
+        for node in away.iter().copied() {
+            match is_cut {
+                true => (0..self.nodes.len())
+                    .filter(|it| !away.contains(it))
+                    .for_each(|it| self.cut(node, it, for_us, true)),
+                false => self.kill(node, false, for_us),
             }
         }
     }
@@ -142,8 +191,11 @@ impl World {
     }
 
     fn choose_command(&self, record: &Record, random: &mut Random) -> Option<Command> {
-        let stopped = self.members().into_iter().find(|node| !self.nodes[*node].is_running());
-        let needs_upgrade = !record.has(Capability::Record) || level_load::has_levels(&self.plan);
+        // Beside absences, most changes must get to their end.
+        let disturbs = !self.seeks_absences() || random.fork("patience").chance(150_000);
+        let stopped = self.members().into_iter().find(|node| !self.nodes[*node].is_running() && disturbs);
+        let needs_upgrade =
+            !record.has(Capability::Record) || level_load::has_levels(&self.plan) || self.seeks_absences();
         if record.version < LATEST_VERSION && (needs_upgrade || random.chance(150_000)) {
             Some(Command::Finalize)
         } else if let Some(policy) = level_load::policies(&self.plan).find(|policy| !record.policies.contains(policy)) {
@@ -153,7 +205,7 @@ impl World {
         } else if record.change.is_some() && random.fork("settings").chance(SETTINGS_PPM) {
             Some(new_setting(record, &mut random.fork("setting")))
         } else if record.change.is_some() {
-            random.chance(80_000).then(|| Command::Abort { version: record.target().version })
+            (random.chance(80_000) && disturbs).then(|| Command::Abort { version: record.target().version })
         } else if record.version == LATEST_VERSION
             && record.layout.members.len() > 2 * usize::from(record.layout.replicas)
             && random.fork("circles").chance(if record.fallbacks.is_all() { 500_000 } else { 150_000 })
@@ -165,8 +217,44 @@ impl World {
             let Layout { replicas, mut members, .. } =
                 first.filter(|_| random.chance(250_000)).unwrap_or_else(|| random_layout(&self.plan, random));
             members.retain(|member| self.number_of(member.id).is_some_and(|node| !self.is_gone(node)));
-            random.chance(600_000).then(|| Command::Apply(Layout { replicas, members, ..record.layout.successor() }))
+            let replicas = if disturbs { replicas } else { self.plan.replicas };
+            let layout = Layout { replicas, members, ..record.layout.successor() };
+            if layout.members.len() < usize::from(replicas) && !disturbs {
+                return None;
+            }
+            random.chance(600_000).then(|| self.plan_change(record, layout, &mut random.fork("plan")))
         }
+    }
+
+    /// Returns the command with which the command line would start the change to `layout`.
+    fn plan_change(&self, record: &Record, mut layout: Layout, random: &mut Random) -> Command {
+        if !record.has(Capability::Absences) || random.chance(100_000) {
+            return Command::Apply(layout);
+        }
+        let node = |id| &self.nodes[self.number_of(id).expect("a member is a node")];
+        let dropped = record.layout.members.iter().filter(|member| layout.member(member.id).is_none());
+        let (stopped, evicts) =
+            (dropped.filter(|it| !node(it.id).is_running()), random.chance(300_000) && self.may_lose_votes());
+        let evicted = stopped.map(|member| member.id).filter(|_| evicts).collect_tree();
+        // An operator does not ask a member to leave while it is away.
+        if !evicts {
+            let away =
+                record.layout.members.iter().filter(|it| record.voters().any(|voter| !self.sees_up(voter, it.id)));
+            let kept: Vec<_> = away.filter(|member| layout.member(member.id).is_none()).cloned().collect();
+            layout.members.extend(kept);
+            layout.members.sort_by(|one, two| one.name.cmp(&two.name));
+        }
+        layout.members.retain(|member| !record.evicted.contains(&member.id));
+        let joining = layout.members.iter().filter(|member| record.layout.member(member.id).is_none());
+        let joiners = joining.map(|member| (member.id, node(member.id).store)).collect_tree();
+        Command::Begin(Transition { layout, evicted, accept_data_loss: false, joiners })
+    }
+
+    /// Returns true unless the running node `at` sees `of` as down, and sees a majority of the nodes as up.
+    fn sees_up(&self, at: NodeId, of: NodeId) -> bool {
+        let Some((at, of)) = self.number_of(at).zip(self.number_of(of)) else { return true };
+        let up = &self.nodes[at].up;
+        !self.nodes[at].is_running() || up[of] || up.iter().filter(|is_up| **is_up).count() * 2 <= up.len()
     }
 
     /// Empties a member's disk, and delays the messages that would give it the cluster record again. If its
@@ -211,7 +299,9 @@ impl World {
     /// Sometimes makes a node lose its power or its disk right after it has cast a Paxos vote, while the proposer is
     /// cut off.
     pub(super) fn disturb_vote(&mut self, voter: usize, proposer: usize) {
-        let Some(moves) = self.moves.as_mut().filter(|_| !self.healed) else { return };
+        let Some(moves) = self.moves.as_mut().filter(|moves| moves.layouts != Layouts::Fixed && !self.healed) else {
+            return;
+        };
         if !moves.random.chance(5_000) || !self.nodes.iter().all(|node| node.is_running()) {
             return;
         }

@@ -103,7 +103,7 @@ impl World {
     pub(super) fn check_epoch_jump(&mut self, at: usize, lane: usize, before: u64) {
         let (node, shard) = (&self.nodes[at], &self.nodes[at].lanes[lane].core.shard);
         let Some(view) = self.moves.as_ref().map(|moves| &moves.epochs[&shard.epoch()].view) else { return };
-        if before >= view.settled() {
+        if !view.has_left_epoch(node.id, before) {
             return;
         }
         let state = |node: usize, partition| floors::read(self, node, |disk| inspect(disk, partition));

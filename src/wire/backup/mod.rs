@@ -110,6 +110,9 @@ pub(crate) struct BackupFile {
     pub sha256: String,
 }
 
+/// What a backup lacks, in place of a member's name, if it was taken in a late phase of a layout change.
+pub(crate) const OTHER_LAYOUT: &str = "the other layout";
+
 /// One line of `tidewater backup list`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct BackupSummary {
@@ -120,7 +123,7 @@ pub(crate) struct BackupSummary {
     pub began_ms: u64,
     pub duration_ms: u64,
     pub members: u32,
-    /// The name of each member that the backup lacks, with the reason.
+    /// The name of each member that the backup lacks, or [`OTHER_LAYOUT`], with the reason.
     pub missing: Vec<(String, String)>,
     pub bytes: u64,
     pub uploaded_bytes: u64,

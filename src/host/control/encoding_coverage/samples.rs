@@ -615,6 +615,32 @@ fn notifications() -> String {
     pin("AdminRequest", [AdminRequest::Run(Command::SetNotified(notified))]) + &pin("Record", [record])
 }
 
+fn absences() -> String {
+    use crate::ring::attendance::{Absent, Attendance};
+    use crate::ring::record::{Change, Phase, Transition};
+    use crate::wire::control::{ControlBody, Observation};
+
+    let attendance = Attendance {
+        absent: [(NodeId(2), Absent { reached: 3, partitions: [Partition(4)].into() })].into(),
+        joiners: [(NodeId(5), StoreId(6))].into(),
+        keeps_evicted: true,
+        downtimes: [(NodeId(7), 8)].into(),
+        fenced: [(NodeId(11), vec![StoreId(12)])].into(),
+    };
+    let (first, joiners) = (Record::first(layout(1, &["a"])), attendance.joiners.clone());
+    let change = Some(Change { phase: Phase::Dual, other: layout(1, &["b"]) });
+    let record = Record { origin: 1, epoch: 14, settled: 13, version: 10, change, attendance, ..first };
+    let begin = Transition { layout: layout(1, &["b"]), evicted: [NodeId(2)].into(), accept_data_loss: true, joiners };
+    let fences = vec![crate::wire::message::Fence { node: NodeId(3), store: StoreId(4) }];
+    let observation = Observation { cannot_finish: true, unreached: [NodeId(2)].into(), fences };
+    let requests =
+        [AdminRequest::Run(Command::Begin(begin)), AdminRequest::Store, AdminRequest::CheckCopies(vec![Partition(2)])];
+    pin("AdminRequest", requests)
+        + &pin("AdminReply", [AdminReply::Store(StoreId(2)), AdminReply::SoundCopies(vec![Partition(3)])])
+        + &pin("ControlBody", [ControlBody::Observed(observation)])
+        + &pin("Record", [record])
+}
+
 fn encrypted_backup() -> String {
     let step = BackupStep::BeginEncrypted { member: "n".into(), origin: 1, epoch: 2, key_id: "k".into() };
     pin("AdminRequest", [AdminRequest::Backup(BackupRequest::Step { id: "i".into(), step })])
@@ -659,7 +685,8 @@ fn the_samples_of_version_10_keep_their_encodings() {
     ];
     let actual = pin("LevelBody", bodies.map(|body| LevelBody::Feed { ticket: 7, body }))
         + &together()
-        + &pin("Envelope", [Envelope { action: Action::Hold(LockId { unit: 2, node: NodeId(3) }), op: Op::Exists }]);
+        + &pin("Envelope", [Envelope { action: Action::Hold(LockId { unit: 2, node: NodeId(3) }), op: Op::Exists }])
+        + &absences();
     let golden = super::read(Path::new("tests/compat/version-10/messages.txt"));
     assert!(actual == golden, "an encoding has changed; this build writes:\n{actual}");
 }

@@ -165,6 +165,7 @@ impl Lifecycle {
             && minority.is_none()
             && invalid.is_none()
             && admission.is_ok()
+            && cx.view.absent_holders(partition).next().is_none()
             && self.units.is_free(&request.key);
         let may_forward = needs.reads_at_first_owner(request.consistency.read)
             && !matches!(origin, Origin::Peer { .. })
@@ -233,6 +234,9 @@ impl Lifecycle {
         {
             return Ok(Next::Finish(running, Err(error)));
         }
+        if let Err(error) = running.check_absent_holders(cx) {
+            return Ok(Next::Finish(running, Err(error)));
+        }
         if running.is_forwarded() && running.has_expired(cx) || lease.has_ended(cx) {
             return Ok(running.reject_expired(cx));
         }
@@ -273,6 +277,12 @@ impl Lifecycle {
         request.consistency.check_zones(cx.view.zone_names().len()).map_err(RequestError::BadConsistency)?;
         request.consistency.check(cx.view.layout.replicas).map_err(RequestError::BadConsistency)?;
         check_op_id(options, request, cx.now.wall_ms)?;
+        // The other owners may have dropped the IDs before this node's watermark, even if its clock has since been set back.
+        let promised =
+            || cx.replica.loaded(cx.view.partition_of(&request.key.bytes)).map(|state| state.promised.wall_ms());
+        if !request.fresh && request.remember {
+            check_op_id(options, request, promised().unwrap_or(0).max(cx.now.wall_ms))?;
+        }
         let under_way = cx.requests.count() + cx.light_writes.count() + self.confirmer.rounds().count();
         if under_way >= options.requests_max {
             return Err(RequestError::at_limit(under_way));

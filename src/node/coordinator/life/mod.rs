@@ -314,6 +314,7 @@ impl Lifecycle {
         let mut running = pass!(pass_inquiry(cx, running, &result));
         running.receipt.took_us = cx.now.mono_us.saturating_sub(running.started_us);
         running.receipt.missing = missing(cx.view, running.partition, &running.receipt.acks);
+        let result = result.and_then(|reply| running.count_absent_holders(cx).map(|()| reply));
         let result = result.map_err(|error| in_doubt(cx.view, &running, running.held_rejection().unwrap_or(error)));
         if !running.notices.is_empty() && result.as_ref().err().is_none_or(|error| error.outcome() == Outcome::Unknown)
         {

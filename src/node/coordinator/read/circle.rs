@@ -33,7 +33,7 @@ pub(super) fn seek_missed_string(
     });
     let is_slow = |node| cx.peers.has_slowed(node) && cx.peers.is_slow(node, view.circle(partition));
     let can_read_circle = fallbacks <= FALLBACKS_MAX
-        && !view.is_changing()
+        && !view.has_other_layouts()
         && view.owners(partition).chain(view.stand_ins(partition)).all(|node| cx.hears(node) && !is_slow(node));
     if has_free_tombstone
         || !can_read_circle

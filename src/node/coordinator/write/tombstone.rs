@@ -53,7 +53,7 @@ impl InFlightRequest {
     pub(super) fn may_miss_string(&self, cx: &RequestContext) -> bool {
         let heard = self.receipt.owners();
         let has_read_circle = heard >= cx.view.owner_count()
-            && !cx.view.is_changing()
+            && !cx.view.has_other_layouts()
             && cx.view.stand_ins(self.partition).all(|node| self.extra_read.without_hints.contains(node));
         !has_read_circle
             && (cx.view.has(Capability::BlindDeletions) || self.is_weak_deletion(cx, heard))

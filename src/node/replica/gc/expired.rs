@@ -7,6 +7,7 @@
 use super::{content_of, note_key, note_parts, parse_mark};
 use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::context::Context;
+use crate::data::id::OpId;
 use crate::data::id::{Dot, Partition};
 use crate::data::mutation::{Effect, Mutation};
 use crate::data::op::Key;
@@ -15,10 +16,13 @@ use crate::data::row::{Generation, Put, Row};
 use crate::data::types::Type;
 use crate::node::gc_watermark::GcBounds;
 use crate::node::replica::garbage::Omit;
+use crate::node::replica::gc::Collected;
+use crate::node::replica::keys::op_key;
 use crate::node::replica::keys::{after_components, component_start};
 use crate::node::replica::log::log_entry;
+use crate::node::replica::operations::decode_record;
 use crate::node::replica::rules::Rulebook;
-use crate::node::replica::{Overlay, Replica, get_row};
+use crate::node::replica::{Overlay, Replica, corrupt, get_row, try_scan};
 use crate::node::types::generation_pool::started_generation;
 use crate::node::types::mutations::Mutations;
 use crate::storage::{Space, StoreError};
@@ -113,6 +117,36 @@ impl Sweep {
 }
 
 impl Replica {
+    /// Drops some of the operation IDs, from `next` on, whose window has ended before the sweep's watermark. It skips those
+    /// that a total contains, and advances `next`.
+    pub(crate) fn sweep_operations(
+        &mut self,
+        overlay: &mut Overlay,
+        sweep: &Sweep,
+        next: &mut OpId,
+    ) -> Result<Collected, StoreError> {
+        let until_ms = sweep.bounds.floor.wall_ms().saturating_sub(self.op_id_window_ms + 1);
+        let until = OpId::new(until_ms, [0; 10]).max(*next);
+        let (from, to) = (op_key(sweep.partition, *next), op_key(sweep.partition, until));
+        let (mut gone, mut visited) = (Vec::new(), 0);
+        *next = until;
+        try_scan(overlay, Space::Meta, &from, &to, |key, value| {
+            visited += 1;
+            if visited > ROWS_MAX {
+                *next = OpId(*key.last_chunk().ok_or_else(|| corrupt("an operation ID's key"))?);
+            } else if !decode_record(value)?.0.tally {
+                gone.push(key.to_vec());
+            }
+            Ok(visited <= ROWS_MAX)
+        })?;
+        let collected = Collected { op_ids: gone.len() as u64, done: visited <= ROWS_MAX, ..Collected::default() };
+        gone.into_iter().for_each(|key| overlay.delete(Space::Meta, key));
+        if collected.done && visited > 0 {
+            self.find_due_times(overlay, sweep.partition)?;
+        }
+        Ok(collected)
+    }
+
     /// Runs one bounded step of a sweep. Returns true if the sweep is complete.
     pub(crate) fn sweep(&mut self, overlay: &mut Overlay, now: Now, sweep: &mut Sweep) -> Result<bool, StoreError> {
         let partition = sweep.partition;

@@ -76,10 +76,13 @@ impl Replica {
     /// Marks every loaded partition as bootstrapping, so that its replies stop counting toward strict quorums.
     pub(crate) fn restart_bootstrap(&mut self) {
         let in_sync = self.partitions_loaded().filter(|(_, state)| !state.novice).map(|(partition, _)| partition);
-        for partition in in_sync.collect::<Vec<_>>() {
-            if let Some(state) = &mut self.partitions[usize::from(partition.0)] {
-                (state.novice, state.behind) = (true, true);
-            }
+        in_sync.collect::<Vec<_>>().into_iter().for_each(|partition| self.restart_bootstrap_of(partition));
+    }
+
+    /// Marks one loaded partition as bootstrapping.
+    pub(crate) fn restart_bootstrap_of(&mut self, partition: Partition) {
+        if let Some(state) = &mut self.partitions[usize::from(partition.0)] {
+            (state.novice, state.behind) = (true, true);
             self.schedule_checkpoint(partition);
         }
     }

@@ -9,6 +9,7 @@ use crate::data::id::StoreId;
 use crate::data::op::Op;
 use crate::node::event::{Event, News};
 use crate::node::io::ShardOptions;
+use crate::ring::record::{PROVENANCE_VERSION, Record};
 use crate::ring::view::View;
 use crate::wire::message::{Answer, Body, Fence, Question};
 
@@ -29,7 +30,10 @@ struct Members {
 impl Members {
     /// Starts three empty nodes and lets them bootstrap.
     fn new() -> Self {
-        let cluster = Cluster { holds: |_| true, ..Cluster::with_layout(numbered(3, 3, 8)) };
+        let mut cluster = Cluster { holds: |_| true, ..Cluster::with_layout(numbered(3, 3, 8)) };
+        // The shards judge a fence by the same rules at every version, but only at this one do they agree without a control plane.
+        let version = PROVENANCE_VERSION;
+        cluster.view = View::of_record(&Record { version, epoch: 1, ..Record::first((*cluster.view.layout).clone()) });
         let stores = vec![StoreId(1), StoreId(2), StoreId(3)];
         let mut members = Self { cluster, stores, up: [true; 3], pulls_wait: false, mute: None, agreed: Vec::new() };
         (0..3).for_each(|at| members.start(at));

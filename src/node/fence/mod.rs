@@ -12,9 +12,9 @@
 //! - The remaining owners must still form a quorum. Otherwise a write acknowledged by two nodes could be left on one
 //!   disk.
 //!
-//! A node proposes a fence only while it sees a majority of the members as up. A GC round excludes a member only if
-//! every other member durably fenced it before promising a watermark, so the round covers all writes received from that
-//! member until then.
+//! The cluster record counts the downtime, and fences a member once every other member consents (`node::control`). This
+//! module decides whether a shard consents, and keeps the fences. A GC round excludes a member only if every other member
+//! durably fenced it before promising a watermark, so the round covers all writes received from that member until then.
 //!
 //! ```text
 //! Meta  'f' node u64 | store u64             -> (empty) this store is fenced
@@ -23,10 +23,13 @@
 //!                                               has not caught up with `node` since
 //! ```
 
+mod in_rounds;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::data::collect::CollectTree;
 use crate::data::id::{NodeId, StoreId};
+use crate::ring::capability::Capability;
 use crate::ring::view::View;
 use crate::storage::{Batch, Space, Storage, StoreError};
 use crate::wire::message::Fence;
@@ -40,7 +43,8 @@ const AWAY_TAG: u8 = b'a';
 /// The downtime of a member that is down, and whether it is fenced: excluded from the cluster until its disk is wiped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Absence {
-    /// Microseconds since the member was last seen up, or since this process started if that is later.
+    /// Microseconds since the member was last seen up. Time before this process started counts as far as the cluster has
+    /// recorded it.
     pub for_us: u64,
     /// Microseconds until the member is due to be fenced (excluded for being down too long). `None` if it is already
     /// fenced or is not expected to be.
@@ -56,6 +60,8 @@ pub struct Fences {
     /// Each member's last known store ID. It is persisted, because after a restart a down member cannot announce it.
     stores: BTreeMap<NodeId, StoreId>,
     absent_since_us: BTreeMap<NodeId, u64>,
+    /// Each downtime in the cluster record, with the monotonic time at which this shard learned of it.
+    recorded: BTreeMap<NodeId, (u64, u64)>,
     /// Members that this process has seen up. This node may share writes with such a member that no other node has. It
     /// therefore agrees to fence (exclude) the member only after the full maximum downtime by its own clock, even if
     /// the node that proposes the fence lost contact much earlier.
@@ -186,6 +192,11 @@ impl Fences {
     /// Updates each peer's downtime from a new cluster view.
     pub fn observe(&mut self, view: &View, me: NodeId, now_us: u64) {
         self.absent_since_us.retain(|node, _| view.member(*node).is_some());
+        let downtimes = &view.attendance().downtimes;
+        self.recorded.retain(|node, (downtime_us, _)| downtimes.get(node) == Some(downtime_us));
+        for (node, downtime_us) in downtimes {
+            self.recorded.entry(*node).or_insert((*downtime_us, now_us));
+        }
         for member in view.peers_of(me) {
             let store = view.store_of(member.id);
             let was_here =
@@ -224,8 +235,36 @@ impl Fences {
     }
 
     /// Returns the down members that a garbage-collection round may proceed without: those already fenced (excluded for
-    /// being down too long) and those now due to be fenced.
+    /// being down too long) and, unless the cluster record decides that, those now due to be fenced.
     pub fn without(&self, overlay: &Overlay, view: &View, me: NodeId, now_us: u64) -> Result<Vec<Fence>, StoreError> {
+        self.dispensable(view, me, |Fence { node, .. }| {
+            let is_due = !view.has(Capability::RecordedFences) && self.downtime_us(node, now_us) >= self.horizon_us;
+            Ok(is_due && self.is_safe_to_fence(overlay, view, node)?)
+        })
+    }
+
+    /// Returns the down members that are fenced, and those that the cluster record may fence as far as this shard is concerned.
+    /// `settle_us` is as in [`Self::may_be_fenced`].
+    pub(crate) fn consents(
+        &self,
+        overlay: &Overlay,
+        (view, me): (&View, NodeId),
+        now_us: u64,
+        settle_us: u64,
+    ) -> Result<Vec<Fence>, StoreError> {
+        self.dispensable(view, me, |fence| {
+            let is_due = self.recorded.get(&fence.node).is_some_and(|(downtime_us, _)| *downtime_us >= self.horizon_us);
+            Ok(is_due && self.may_be_fenced(overlay, view, fence, now_us, settle_us)?)
+        })
+    }
+
+    /// Returns the down members that are fenced, and those whose known store `is_due`.
+    fn dispensable(
+        &self,
+        view: &View,
+        me: NodeId,
+        is_due: impl Fn(Fence) -> Result<bool, StoreError>,
+    ) -> Result<Vec<Fence>, StoreError> {
         let sees_majority = view.up_members().count() * 2 > view.layout.members.len();
         let mut without = Vec::new();
         for member in view.peers_of(me).filter(|member| !view.is_up(member.id)) {
@@ -238,8 +277,7 @@ impl Fences {
             } else if sees_majority
                 && self.horizon_us > 0
                 && known != StoreId::default()
-                && self.downtime_us(node, now_us) >= self.horizon_us
-                && self.is_safe_to_fence(overlay, view, node)?
+                && is_due(Fence { node, store: known })?
             {
                 without.push(Fence { node, store: known });
             }
@@ -310,9 +348,8 @@ impl Fences {
         (known != StoreId::default() && !self.has_fenced(fence.node, known) && known != fence.store).then_some(known)
     }
 
-    /// Returns true if this node would agree to exclude the down member in `fence`. `settle_us` is the minimum
-    /// downtime, as in [`Self::agree`]. A garbage-collection round asks every member this before any member applies the
-    /// fence, so that each can veto it.
+    /// Returns true if this node would agree to exclude the down member in `fence`. The member must have been down
+    /// for at least `settle_us`, so that none of its messages is still in flight. Every member can veto a fence in this way.
     pub fn may_be_fenced(
         &self,
         overlay: &Overlay,
@@ -323,29 +360,6 @@ impl Fences {
     ) -> Result<bool, StoreError> {
         Ok(self.is_down_long_enough(view, fence, now_us, settle_us)
             && self.is_safe_to_fence(overlay, view, fence.node)?)
-    }
-
-    /// Fences (excludes) a down member as a garbage-collection round proposed, if this node agrees. The member must
-    /// have been down from this node's view for at least `settle_us`, so that none of its messages is still in flight.
-    ///
-    /// Returns `None` if this node disagrees, `Some(false)` if the fence already existed, and `Some(true)` if it is new
-    /// and the caller must fsync it.
-    pub fn agree(
-        &mut self,
-        overlay: &mut Overlay,
-        view: &View,
-        fence: Fence,
-        now_us: u64,
-        settle_us: u64,
-    ) -> Result<Option<bool>, StoreError> {
-        if !self.may_be_fenced(overlay, view, fence, now_us, settle_us)? {
-            return Ok(None);
-        }
-        // The round excludes the member as a whole. If the proposer missed that the member was wiped, fence the newer
-        // store too.
-        let other = self.other_store(view, fence).map(|store| Fence { store, ..fence });
-        let fresh = [self.adopt(overlay, fence), other.is_some_and(|other| self.adopt(overlay, other))];
-        Ok(Some(fresh.contains(&true)))
     }
 
     /// Returns true if any shard of this node has persisted this fence.
@@ -379,10 +393,16 @@ impl Fences {
         view.peers_of(me).map(|member| member.id).filter_map(move |node| {
             let fenced = self.is_fenced(view, node);
             let away = self.absent_since_us.contains_key(&node);
-            let for_us = self.downtime_us(node, now_us);
+            let own_us = self.downtime_us(node, now_us);
+            let recorded = self
+                .recorded
+                .get(&node)
+                .map(|(downtime_us, at_us)| downtime_us + own_us.min(now_us.saturating_sub(*at_us)));
+            let for_us = own_us.max(recorded.unwrap_or(0));
             let may_be = self.horizon_us > 0 && !fenced && Self::fenced_max(view) > 0;
             // A member that is still unfenced after the maximum downtime is held back by the limit on fenced members.
-            let left_us = self.horizon_us.checked_sub(for_us).filter(|left_us| may_be && *left_us > 0);
+            let left_us =
+                self.horizon_us.checked_sub(recorded.unwrap_or(own_us)).filter(|left_us| may_be && *left_us > 0);
             (fenced || away).then_some((node, Absence { for_us, left_us, fenced }))
         })
     }
@@ -419,10 +439,9 @@ fn number_at(key: &[u8], at: usize) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
     use crate::ring::layout::{Layout, Member};
+    use crate::ring::record::{LATEST_VERSION, PROVENANCE_VERSION, Record};
     use crate::storage::MemoryStore;
 
     const HORIZON_US: u64 = 1_000;
@@ -437,8 +456,8 @@ mod tests {
         let numbers = 0..up.len() as u64;
         let member = |number| Member::named(&format!("n{number}"), &zone(number), ["sim:1"; 3].map(String::from));
         let members = numbers.clone().map(member).collect();
-        let view =
-            View::at_latest_version(Arc::new(Layout { version: 1, parent: 0, replicas, partitions: 32, members }));
+        let layout = Layout { version: 1, parent: 0, replicas, partitions: 32, members };
+        let view = View::of_record(&Record { version: PROVENANCE_VERSION, epoch: 1, ..Record::first(layout) });
         numbers.fold(view, |view, number| view.with_store(node(number), StoreId(number + 10))).with_flags(up)
     }
 
@@ -476,6 +495,26 @@ mod tests {
         assert!(fences.is_fenced(&back, node(2)) && !fences.is_fenced(&back, node(1)), "the fence is persisted");
         assert!(fences.is_fenced(&back.with_store(node(2), StoreId(0)), node(2)), "its store is unknown");
         assert!(!fences.is_fenced(&back.with_store(node(2), StoreId(99)), node(2)), "the member was wiped");
+    }
+
+    #[test]
+    fn a_restarted_node_continues_the_recorded_countdown() {
+        let store = MemoryStore::default();
+        let (overlay, mut fences) = load(&store);
+        let with_downtime = |downtime_us| {
+            let earlier = view([true, true, false]);
+            let record = Record { version: LATEST_VERSION, ..Record::first((*earlier.layout).clone()) };
+            View::of_record(&record.with_downtimes([(node(2), downtime_us)].into())).with_liveness_of(&earlier)
+        };
+        let (half, whole) = (with_downtime(HORIZON_US / 2), with_downtime(HORIZON_US));
+        fences.observe(&half, node(0), 0);
+        let expected = Absence { for_us: HORIZON_US / 2 + 7, left_us: Some(HORIZON_US / 2 - 7), fenced: false };
+        assert_eq!(fences.absences(&half, node(0), 7).collect::<Vec<_>>(), [(node(2), expected)]);
+        assert_eq!(fences.consents(&overlay, (&half, node(0)), SETTLE_US, SETTLE_US).unwrap(), []);
+        fences.observe(&whole, node(0), SETTLE_US);
+        let fence = Fence { node: node(2), store: StoreId(12) };
+        assert_eq!(fences.consents(&overlay, (&whole, node(0)), SETTLE_US, SETTLE_US).unwrap(), [fence]);
+        assert_eq!(fences.without(&overlay, &whole, node(0), 9 * HORIZON_US).unwrap(), [], "only a record fences");
     }
 
     /// An old fence must not exclude a rejoined member at its next outage: it may hold the only copy of new writes.
