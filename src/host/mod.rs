@@ -212,7 +212,13 @@ impl Host {
         }
         let (folder, mut start) = open_folder(config)?;
         let mut last_stop = incarnation::last_stop(&start, clock::wall_ms());
-        let repair = repair::run(config, &folder.store_path(), &identity).await;
+        let (mut stop, store_path) = (std::pin::pin!(stop), folder.store_path());
+        // A repair can take long, and the next start continues an interrupted one.
+        let repair = tokio::select! {
+            biased;
+            repair = repair::run(config, &store_path, &identity) => repair,
+            () = &mut stop => return Err(HostError::Config("stopped while repairing the store".into())),
+        };
         if repair != Repair::Needless {
             // The store may no longer show which dots the previous incarnation has used.
             (start.clean, last_stop) = (None, last_stop.after_repair());
@@ -396,7 +402,7 @@ impl Host {
         async move {
             match repair {
                 Repair::Impossible => std::future::pending().await,
-                Repair::Postponed => tokio::time::sleep(repair::RETRY_PAUSE).await,
+                Repair::Postponed => repair::pause_before_retry().await,
                 Repair::Needless | Repair::Done { .. } => repair::until_damaged(&handle).await,
             }
         }

@@ -32,8 +32,9 @@ use crate::ring::view::View;
 use crate::storage::{Batch, DamageMarker, DamageSite, SharedStorage, Space, Storage, StoreError, survives_restart};
 use crate::wire::admin::{AdminReply, AdminRequest};
 
-/// A node whose repair has found no sound copy starts again after this time.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(20);
+/// A node whose repair has found no sound copy tries again after between this time and three times this time. Two such nodes
+/// must not always be down together, because each may need the other's answer.
+const RETRY_MS: u64 = 5_000;
 const POLL_PAUSE: Duration = Duration::from_millis(200);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time that another holder gets to read its copy of one partition.
@@ -79,6 +80,10 @@ fn is_possible(record: &Record) -> bool {
     record.has(Capability::Repairs) && record.layout.replicas > 1 && record.layout.members.len() > 1
 }
 
+pub(super) async fn pause_before_retry() {
+    tokio::time::sleep(Duration::from_millis(RETRY_MS + clock::random_u64() % (2 * RETRY_MS))).await;
+}
+
 /// Returns once damage has stopped the store of a node that can repair it.
 pub(super) async fn until_damaged(handle: &Handle) {
     let is_damaged = || handle.fenced().is_some_and(|cause| survives_restart(&cause));
@@ -97,14 +102,25 @@ pub(super) async fn run(config: &NodeConfig, path: &Path, identity: &Identity) -
     if marker.cause().is_none() {
         return Repair::Needless;
     }
-    match repair(config, path, identity, marker.site()).await {
-        Ok(partitions) => {
-            tracing::warn!(partitions, "repaired the store; this node copies the damaged partitions from the others");
-            Repair::Done { partitions }
-        }
-        Err(obstacle) => {
-            tracing::error!("cannot repair the store: {obstacle}");
-            if matches!(obstacle, Obstacle::Unconfirmed(_)) { Repair::Postponed } else { Repair::Impossible }
+    loop {
+        let obstacle = match repair(config, path, identity, marker.site()).await {
+            Ok(partitions) => {
+                tracing::warn!(
+                    partitions,
+                    "repaired the store; this node copies the damaged partitions from the others"
+                );
+                return Repair::Done { partitions };
+            }
+            Err(obstacle) => obstacle,
+        };
+        tracing::error!("cannot repair the store: {obstacle}");
+        match (obstacle, marker.site()) {
+            // A start reads the other spaces, so it would only fail.
+            (Obstacle::Unconfirmed(_), Some(DamageSite::Read(space, _))) if space != Space::Rows => {
+                pause_before_retry().await
+            }
+            (Obstacle::Unconfirmed(_), _) => return Repair::Postponed,
+            _ => return Repair::Impossible,
         }
     }
 }
@@ -129,6 +145,9 @@ async fn repair(
     let record = ControlState::load(&*store)?.map(|state| state.record).filter(is_possible);
     let record = record.ok_or(Obstacle::Refused("that needs a second replica and cluster version 10"))?;
     let (record, counted) = (record.with_current_addresses(config.first_layout()), count_repair(&*store)?);
+    if !damage::has_sound_node_records(&*store)? {
+        return Err(Obstacle::Refused("the damage is in records that belong to no single partition"));
+    }
     let count = record.layout.partitions;
     let find = |suspects: Vec<Partition>| blocking(&store, move |store| Ok(Damage::find(store, suspects, count)?));
     let all = || (0..count).map(Partition).collect();
@@ -143,6 +162,10 @@ async fn repair(
     }
     if found.is_empty() && site.is_none() {
         return Err(Obstacle::Refused("all checksums are right, so a row was stored wrongly"));
+    }
+    if let Some(first) = found.partitions.first().filter(|_| site.is_none()) {
+        // A start after a crash must know that checksums were wrong, even if this repair has removed them by then.
+        DamageMarker::new(path).add_site(&DamageSite::Read(Space::Rows, first.0.to_be_bytes().to_vec()))?;
     }
     confirm(config, identity, &record, &found.partitions).await?;
     let mut lost = found.partitions.clone();
@@ -229,10 +252,11 @@ pub(super) async fn check_copies(
     }
     let mut sound = Vec::new();
     for partition in asked.into_iter().collect_tree::<BTreeSet<_>>() {
-        if link.end().is_none() && handle.view().is_holder(partition, handle.me()) {
-            let checked =
-                shared.run_blocking("checking a partition", move |store| damage::has_sound_copy(store, partition));
-            sound.extend((checked.await == Ok(true)).then_some(partition));
+        // Two damaged nodes may each have the copy that the other needs. A store that stopped for another cause does not count.
+        let is_usable = shared.store.fenced().is_none_or(|cause| survives_restart(&cause));
+        if is_usable && link.end().is_none() && handle.view().is_holder(partition, handle.me()) {
+            let checked = blocking(shared.store.inner(), move |store| Ok(damage::has_sound_copy(store, partition)?));
+            sound.extend(checked.await.is_ok_and(|is_sound| is_sound).then_some(partition));
         }
     }
     AdminReply::SoundCopies(sound)

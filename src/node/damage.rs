@@ -11,7 +11,7 @@ use super::replica::{Overlay, starts_bootstrapping, upper_bound};
 use crate::data::id::Partition;
 use crate::storage::{Batch, Space, Storage, StoreError};
 
-/// The first bytes of the `Meta` keys that continue with a partition's number. `node::replica` and `node::serial` describe them.
+/// The first bytes of the `Meta` keys that continue with a partition's number, in order. `node::replica` and `node::serial` describe them.
 const PARTITION_TAGS: &[u8] = b"cdegopqstvz";
 
 /// The keys `from..to` of one space.
@@ -53,16 +53,24 @@ fn has_succeeded(read: Result<(), StoreError>) -> Result<bool, StoreError> {
     }
 }
 
-fn is_readable(store: &dyn Storage, partition: Partition) -> Result<bool, StoreError> {
-    has_succeeded(
-        ranges_of(partition).try_for_each(|(space, from, to)| store.scan_once(space, &from, &to, &mut |_, _| true)),
-    )
+fn are_readable(store: &dyn Storage, mut ranges: impl Iterator<Item = KeyRange>) -> Result<bool, StoreError> {
+    has_succeeded(ranges.try_for_each(|(space, from, to)| store.scan_once(space, &from, &to, &mut |_, _| true)))
+}
+
+/// Returns true if everything that belongs to no partition can be read: the node's own records, and the newest entries of all
+/// logs. No other node can supply those.
+pub(crate) fn has_sound_node_records(store: &dyn Storage) -> Result<bool, StoreError> {
+    let starts = [0].into_iter().chain(PARTITION_TAGS.iter().map(|tag| tag + 1));
+    let between = starts
+        .zip(PARTITION_TAGS.iter().copied().chain([u8::MAX]))
+        .map(|(from, to)| (Space::Meta, vec![from], vec![to]));
+    are_readable(store, between.chain([(Space::Log, log_records::RECORDS.to_vec(), log_records::RECORDS_END.to_vec())]))
 }
 
 /// Returns true if the store has a copy of `partition` from which another node can replace its own: one that has finished
 /// bootstrapping, and can be read to its end.
 pub(crate) fn has_sound_copy(store: &dyn Storage, partition: Partition) -> Result<bool, StoreError> {
-    Ok(is_readable(store, partition)? && !starts_bootstrapping(store, partition)?)
+    Ok(are_readable(store, ranges_of(partition))? && !starts_bootstrapping(store, partition)?)
 }
 
 /// Returns the range of the partition's hints that cannot be read, if there is one.
@@ -96,7 +104,7 @@ impl Damage {
             if partition.0 >= count || !read.insert(partition) {
                 continue;
             }
-            let (is_sound, hints) = (is_readable(store, partition)?, unreadable_hints(store, partition)?);
+            let (is_sound, hints) = (are_readable(store, ranges_of(partition))?, unreadable_hints(store, partition)?);
             if !is_sound || hints.is_some() {
                 queue.extend(
                     [partition.0.checked_sub(1), partition.0.checked_add(1)].into_iter().flatten().map(Partition),
@@ -126,60 +134,5 @@ impl Damage {
         let mut batch = overlay.into_batch();
         self.ranges().for_each(|(space, from, to)| batch.delete_range(space, from, to));
         Ok(batch)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::sim::disk::SimDisk;
-
-    /// Returns a disk with one key in every range of the partitions 0 to 3, three hints for each, and the cluster record.
-    fn disk() -> SimDisk {
-        let (disk, mut batch) = (SimDisk::default(), Batch::new());
-        for partition in (0..4).map(Partition) {
-            ranges_of(partition).for_each(|(space, from, _)| batch.put(space, from, "value"));
-            (1..=3).for_each(|hint| batch.put(Space::Hints, vec![0, partition.0 as u8, hint], "hint"));
-        }
-        batch.put(Space::Meta, "L", "record");
-        disk.commit(&batch, true).unwrap();
-        disk
-    }
-
-    fn partitions_in(disk: &SimDisk, space: Space) -> Vec<Option<u16>> {
-        let mut found = Vec::new();
-        let scanned = disk.scan(space, &[], &[u8::MAX], &mut |key, _| {
-            found.push(partition_of(space, key).map(|partition| partition.0));
-            true
-        });
-        scanned.unwrap();
-        found.sort_unstable();
-        found
-    }
-
-    #[test]
-    fn a_damaged_partition_goes_as_a_whole_and_nothing_else_does() {
-        let disk = disk();
-        disk.rot(Space::Rows, vec![0, 1]);
-        disk.rot(Space::Meta, vec![b'z', 0, 2]);
-        let damage = disk.with_checksums(|| Damage::find(&disk, [Partition(1)], 4)).unwrap();
-        assert_eq!(damage, Damage { partitions: [Partition(1), Partition(2)].into(), hints: Vec::new() });
-        disk.commit(&damage.discard_batch(&disk).unwrap(), true).unwrap();
-        assert!(disk.with_checksums(|| Damage::find(&disk, (0..4).map(Partition), 4)).unwrap().is_empty());
-        for space in [Space::Rows, Space::Log] {
-            assert_eq!(partitions_in(&disk, space), [Some(0), Some(3)]);
-        }
-        let each = PARTITION_TAGS.len();
-        assert_eq!(partitions_in(&disk, Space::Meta), [vec![None], vec![Some(0); each], vec![Some(3); each]].concat());
-        assert_eq!(partitions_in(&disk, Space::Hints).len(), 12);
-    }
-
-    #[test]
-    fn a_damaged_hint_costs_only_itself() {
-        let disk = disk();
-        disk.rot(Space::Hints, vec![0, 2, 2]);
-        let damage = disk.with_checksums(|| Damage::find(&disk, [Partition(2)], 4)).unwrap();
-        disk.commit(&damage.discard_batch(&disk).unwrap(), true).unwrap();
-        assert_eq!((partitions_in(&disk, Space::Hints).len(), partitions_in(&disk, Space::Rows).len()), (11, 4));
     }
 }

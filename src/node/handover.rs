@@ -109,18 +109,25 @@ fn is_listed(cx: &ShardContext, partition: Partition) -> bool {
     cx.view.absent_holders(partition).any(|node| node == cx.options.me)
 }
 
-fn is_owner_beside_absent(cx: &ShardContext, partition: Partition) -> bool {
-    let (view, me) = (cx.view, cx.options.me);
-    view.is_owner(partition, me) && view.owners(partition).any(|node| node != me && view.is_absent(node))
-}
-
 /// Returns true if this node must catch up on a partition before it counts as done: it is returning from an absence, or
 /// the newcomers would rely on it for writes that it has lost and that only an absent owner may still have.
 fn holds_phase_back(cx: &ShardContext, partition: Partition, state: &PartitionState) -> bool {
-    let is_source = cx.view.phase().is_some_and(|phase| phase < Phase::Switch) && is_owner_beside_absent(cx, partition);
-    let may_lack_writes = || state.novice || state.tail_lost || cx.serial.lacks_vote(partition);
     is_listed(cx, partition) && cx.view.is_owner(partition, cx.options.me) && state.behind
-        || is_source && cx.view.is_moving(partition) && may_lack_writes()
+        || cx.view.phase().is_some_and(|phase| phase < Phase::Switch) && is_unfit_source(cx, partition, state)
+}
+
+fn is_unfit_source(cx: &ShardContext, partition: Partition, state: &PartitionState) -> bool {
+    (state.novice || state.tail_lost || cx.serial.lacks_vote(partition))
+        && cx.view.is_owner_beside_absent(partition, cx.options.me)
+        && cx.view.is_moving(partition)
+}
+
+/// Returns true if this node must not tell the newcomer `to` its state yet. The newcomer would take that answer as final, and miss
+/// the writes that this node regains from an absent owner afterwards.
+pub(super) fn withholds_state(cx: &ShardContext, partition: Partition, to: NodeId) -> bool {
+    cx.view.phase() == Some(Phase::CatchUp)
+        && !cx.view.is_owner(partition, to)
+        && cx.replica.loaded(partition).is_some_and(|state| is_unfit_source(cx, partition, state))
 }
 
 /// Returns true if a majority of the partition's owners are not among those that have yet to confirm an old copy.
@@ -239,8 +246,13 @@ impl Handover {
         self.finish_releases(cx)?;
         self.refused.retain(|_| !cx.has_room);
         let has_received = self.incoming.is_empty() && self.refused.is_empty() && cx.serial.has_moved_votes(cx.view);
-        self.lacks_room = !has_received && !cx.has_room;
+        // The leaving owners would offer an absent member the same writes again, if it returned before they have gone.
+        let is_offered = cx.view.phase() == Some(Phase::Release)
+            && cx.view.is_absent(cx.options.me)
+            && cx.view.layout.member(cx.options.me).is_some();
+        self.lacks_room = !cx.has_room && (!has_received || is_offered);
         self.is_done = has_received
+            && !self.lacks_room
             && !cx.replica.has_replays()
             && self.has_finished_phase(cx, has_older)
             && !cx.replica.partitions_loaded().any(|(partition, state)| holds_phase_back(cx, partition, state));
@@ -289,7 +301,8 @@ impl Handover {
                 !state.unsure && sources.values().all(|source| source.operations_from.is_none() && is_covered(source));
             if is_complete && is_final {
                 // An old owner may have lost a write that only an absent one still has.
-                let is_unsure = cx.bootstrap_awaits_vote(*partition) || is_owner_beside_absent(cx, *partition);
+                let is_unsure =
+                    cx.bootstrap_awaits_vote(*partition) || cx.view.is_owner_beside_absent(*partition, cx.options.me);
                 cx.replica.mark_in_sync(*partition, !is_unsure);
                 cx.out.sync_if(true);
             }

@@ -155,6 +155,11 @@ impl View {
         self.is_active(node) && !self.is_absent(node)
     }
 
+    /// Returns true if `node` owns `partition` together with an absent member.
+    pub(crate) fn is_owner_beside_absent(&self, partition: Partition, node: NodeId) -> bool {
+        self.is_owner(partition, node) && self.owners(partition).any(|other| other != node && self.is_absent(other))
+    }
+
     /// Returns true if a node may be working by another layout than this one, or may hold writes that were made by one.
     #[inline]
     pub(crate) fn has_other_layouts(&self) -> bool {

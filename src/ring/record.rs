@@ -325,7 +325,11 @@ impl Record {
             Command::Finalize => self.version >= LATEST_VERSION,
             Command::Apply(layout) => self.target() == layout || self.layout == *layout,
             Command::Abort { version } => self.target().version < *version,
-            Command::Evict { node, .. } => !self.is_active(*node),
+            // A repeated eviction starts an aborted removal again.
+            Command::Evict { node, .. } => {
+                !(self.is_active(*node)
+                    || self.attendance.keeps_evicted && self.is_stable() && self.evicted.contains(node))
+            }
             Command::Recover(recovery) => recovery.lost.iter().all(|node| !self.is_active(*node)),
             Command::AddPolicy(policy) => self.policies.contains(policy),
             Command::RemovePolicy(policy) => !self.policies.contains(policy) && !self.levels.contains_key(policy),

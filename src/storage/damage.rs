@@ -112,6 +112,13 @@ impl DamageMarker {
         DamageSite::parse(recorded.lines().last()?.strip_prefix(SITE)?)
     }
 
+    /// Durably adds the site to a marker that has none.
+    pub(crate) fn add_site(&self, site: &DamageSite) -> io::Result<()> {
+        let mut file = File::options().append(true).open(self.directory.join(FILE_NAME))?;
+        file.write_all(format!("\n{SITE}{}\n", site.text()).as_bytes())?;
+        file.sync_all()
+    }
+
     /// Durably deletes the marker, because the store has been repaired.
     pub(crate) fn remove(&self) -> io::Result<()> {
         std::fs::remove_file(self.directory.join(FILE_NAME))?;

@@ -81,6 +81,8 @@ pub(crate) enum ControlBody {
 pub(crate) struct Observation {
     /// True if the sender cannot finish the phase, because its disk is full or its store is fenced.
     pub cannot_finish: bool,
+    /// False while the sender restores its vote after a lost disk, which takes an answer from every member.
+    pub has_vote: bool,
     /// The members that the sender sees as down.
     pub unreached: BTreeSet<NodeId>,
     /// The stores of members that are down and fenced, or to whose fencing the sender consents.

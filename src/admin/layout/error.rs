@@ -61,8 +61,8 @@ pub(crate) enum ChangeError {
     )]
     NoSpace { name: String, needed: u64, free: u64 },
     #[error(
-        "{0}. Nothing was changed, and the cluster works without the dead member meanwhile. To add a node in the same \
-         change, run `tidewater layout add ADDRESS` and repeat this command with --plan HASH"
+        "{0}. Nothing was changed, and the cluster works without the dead member meanwhile. Once no other change \
+         runs, run `tidewater layout add ADDRESS` and repeat this command with --plan HASH"
     )]
     NoSpaceToEvict(Box<ChangeError>),
     /// The members `names` answer but cannot vote on the cluster record, and the members `down` do not answer.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::edit::member_named;
-use super::{ChangeError, LayoutPlan, Operator, PlanHash, Survey};
+use super::{ChangeError, ChangeProgress, LayoutPlan, Operator, PlanHash, Survey};
 use crate::data::id::NodeId;
 use crate::ring::capability::Capability;
 use crate::ring::layout::Member;
@@ -42,10 +42,15 @@ impl Operator {
             None => (after.target().clone(), after.target().successor()),
         };
         layout.members.retain(|member| !after.evicted.contains(&member.id));
-        let plan = self.plan_from(survey, &Record { layout: current, ..after }, layout).await?;
-        if let Some(error) = plan.disk_errors().next() {
+        let mut plan = self.plan_from(survey, &Record { layout: current, ..after }, layout).await?;
+        // An eviction is the only way out if the cluster can add no node beside these members, or if a change waits for them.
+        let awaited = ChangeProgress::of(survey).map(|progress| progress.waiting_for).unwrap_or_default();
+        let is_last_resort = !record.has(Capability::Absences) || names.iter().any(|name| awaited.contains(name));
+        let mut errors: Vec<ChangeError> = plan.disk_errors().collect();
+        if let Some(error) = errors.pop_if(|_| !is_last_resort) {
             return Err(ChangeError::NoSpaceToEvict(Box::new(error)));
         }
+        plan.warnings.extend(errors.iter().map(ChangeError::to_string));
         if record.is_stable() && record.has(Capability::Absences) {
             let command =
                 Command::Begin(Transition { evicted, accept_data_loss, ..self.transition(survey, &plan).await? });

@@ -108,6 +108,7 @@ impl Session {
                     plan::consequences(&eviction.plan)
                 );
                 confirm(&consequence, step.yes)?;
+                eviction.plan.disk_errors().for_each(|error| eprintln!("warning: {error}"));
                 self.operator.evict(&survey, eviction).await?;
                 self.note(&format!("Evicted {names}. The cluster restores the copies on the other members."))?;
                 self.follow(None, &step.wait).await

@@ -128,7 +128,11 @@ async fn serve(mut loaded: Loaded, extra: ExtraSettings, source: SettingsSource)
         }
     };
     let known_damage = recorded_damage(&data);
-    let node = match start(config.clone(), extra, Service::new(source.clone()), stop()).await {
+    let started = tokio::select! {
+        started = start(config.clone(), extra, Service::new(source.clone()), stop()) => started,
+        never = systemd::allow_repair(), if known_damage.is_some() => match never {},
+    };
+    let node = match started {
         Err(error) if recorded_damage(&data).is_some_and(|damage| Some(damage) != known_damage) => {
             tracing::error!("{error}; restarting to repair the store");
             return Ok(Ending::Restart);

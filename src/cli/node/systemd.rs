@@ -12,6 +12,7 @@ const CHECKS_PER_TIMEOUT: u32 = 4;
 
 /// The time that a waiting node asks for after each attempt to reach other nodes. It covers the rest of the start too.
 const START_EXTENSION: Duration = Duration::from_secs(300);
+const REPAIR_NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 /// The most characters in a status. systemd ignores a notification of over 4,096 bytes.
 const STATUS_CHARS_MAX: usize = 500;
 
@@ -19,6 +20,16 @@ const STATUS_CHARS_MAX: usize = 500;
 pub(super) fn extend_start(why: &str) {
     let status: String = why.replace('\n', " ").chars().take(STATUS_CHARS_MAX).collect();
     notify(&format!("STATUS=starting: {status}\nEXTEND_TIMEOUT_USEC={}", START_EXTENSION.as_micros()));
+}
+
+/// Keeps systemd from ending a start that repairs the store, which can take hours. The watchdog is still armed if this process
+/// has replaced a running one.
+pub(super) async fn allow_repair() -> std::convert::Infallible {
+    loop {
+        extend_start("repairing the store");
+        notify("WATCHDOG=1");
+        tokio::time::sleep(REPAIR_NOTICE_INTERVAL).await;
+    }
 }
 
 /// Sends `state` to systemd if it set `NOTIFY_SOCKET` (`Type=notify`). The protocol is best effort.

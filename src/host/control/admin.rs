@@ -176,6 +176,9 @@ impl AdminTask {
         if link.peer().role() == Role::Client {
             (record.fallbacks, record.notified) = (Fallbacks::All, Default::default());
             if !link.protocol().has(Capability::Absences) {
+                // Such a command line would wait forever for the removal of a member that an abort has kept.
+                let rests = record.is_stable();
+                record.evicted.retain(|_| !rests);
                 record.attendance = Default::default();
             }
             if !link.protocol().has(Capability::LevelPolicies) {

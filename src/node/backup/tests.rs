@@ -83,14 +83,16 @@ fn each_missing_write_widens_the_expected_number_of_keys() {
 }
 
 #[test]
-fn backups_need_version_6_and_owners_that_have_every_write() {
+fn backups_need_version_6_and_in_the_late_phases_of_a_change_version_10() {
     let first = Record::first(layout(1, &["a"]));
     assert!(check_record(&first).unwrap_err().contains("tidewater upgrade finalize"));
     let stable = Record { version: LATEST_VERSION, ..first };
     assert_eq!(check_record(&stable), Ok(()));
     for phase in Phase::ALL {
         let change = Some(Change { phase, other: stable.layout.successor() });
-        assert_eq!(check_record(&Record { change, ..stable.clone() }).is_ok(), phase == Phase::Copy);
+        let changing = Record { change, ..stable.clone() };
+        assert_eq!(check_record(&changing), Ok(()));
+        assert_eq!(check_record(&Record { version: 9, ..changing }).is_ok(), phase == Phase::Copy);
     }
 }
 

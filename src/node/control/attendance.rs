@@ -76,6 +76,7 @@ impl Control {
         let is_needed = !record.is_stable() || !unreached.is_empty() || !record.attendance.downtimes.is_empty();
         is_needed.then(|| Observation {
             cannot_finish: progress.lacks_room || record.attendance.is_fenced(self.me, self.roll.store),
+            has_vote: self.state.may_vote,
             unreached,
             fences: progress.fences.clone(),
         })
@@ -91,12 +92,28 @@ impl Control {
         self.roll.stalled_at.retain(|node, _| record.is_active(*node));
         for node in record.active().map(|member| member.id) {
             self.roll.heard_at.entry(node).or_insert(self.ticks);
-            if !self.up.contains(&node) || self.roll.observation(node, self.ticks).is_some_and(|it| it.cannot_finish) {
+            if !self.up.contains(&node)
+                || self.roll.observation(node, self.ticks).is_some_and(|it| it.cannot_finish || !it.has_vote)
+            {
                 self.roll.stalled_at.entry(node).or_insert(self.ticks);
             } else {
                 self.roll.stalled_at.remove(&node);
             }
         }
+    }
+
+    /// Returns true if a member has been down, unable to finish or silent for too long. That also concerns one that has finished
+    /// the phase, because the others may still need its writes or its confirmation.
+    fn is_missing(&self, node: NodeId) -> bool {
+        let since_us = |tick: Option<&u64>| tick.map_or(0, |tick| (self.ticks - tick) * TICK_US);
+        // A member that takes another node for the driver still reports to each peer in turn.
+        let silence_us = 2 * GRACE_US + self.roll.heard_at.len() as u64 * REPEAT_US;
+        since_us(self.roll.stalled_at.get(&node)) >= GRACE_US || since_us(self.roll.heard_at.get(&node)) >= silence_us
+    }
+
+    /// Returns false if `node` is known to lack its vote, so that it cannot act as the driver.
+    pub(super) fn may_drive(&self, node: NodeId) -> bool {
+        self.roll.observation(node, self.ticks).is_none_or(|observation| observation.has_vote)
     }
 
     /// Returns the record with a new list of absent members, if that list must change.
@@ -105,23 +122,20 @@ impl Control {
         if !record.has(Capability::Absences) || record.is_stable() && record.attendance.absent.is_empty() {
             return None;
         }
-        let since_us = |tick: Option<&u64>| tick.map_or(0, |tick| (self.ticks - tick) * TICK_US);
-        // A member that takes another node for the driver still reports to each peer in turn.
-        let silence_us = 2 * GRACE_US + record.active().count() as u64 * REPEAT_US;
-        let is_missing = |node: &NodeId| {
-            let is_stalled = since_us(self.roll.stalled_at.get(node)) >= GRACE_US;
-            let is_silent = since_us(self.roll.heard_at.get(node)) >= silence_us;
-            (is_stalled || is_silent) && !self.done.contains(node) && record.may_be_absent(*node)
-        };
+        let is_missing = |node: &NodeId| self.is_missing(*node) && record.may_be_absent(*node);
         let missing: Vec<NodeId> = record.active().map(|member| member.id).filter(is_missing).collect();
-        let returned: Vec<NodeId> = self.done.iter().copied().filter(|node| record.may_return(*node)).collect();
+        let returned: Vec<NodeId> =
+            self.done.iter().copied().filter(|node| record.may_return(*node) && !self.is_missing(*node)).collect();
         (!missing.is_empty() || !returned.is_empty()).then(|| record.with_absent(&missing, &returned))
     }
 
     /// Returns true if every present member has finished the current phase, and the phase may end without the others.
     pub(super) fn has_phase_ended(&mut self) -> bool {
         let record = &self.state.record;
-        let unfinished = record.active().map(|member| member.id).filter(|node| !self.done.contains(node));
+        let unfinished = record
+            .active()
+            .map(|member| member.id)
+            .filter(|node| !self.done.contains(node) || record.is_absent(*node) && self.is_missing(*node));
         let (absent, awaited): (BTreeSet<NodeId>, BTreeSet<NodeId>) = unfinished.partition(|it| record.is_absent(*it));
         if awaited.len() > usize::from(self.bug == InjectedBug::BarrierSkipsMember) {
             return false;

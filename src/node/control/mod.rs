@@ -288,8 +288,10 @@ impl Control {
         let peers: Vec<NodeId> = record.active().map(|member| member.id).filter(|node| *node != self.me).collect();
         let in_turn = self.reports_sent.checked_rem(peers.len()).map(|at| peers[at]);
         let driver = self.driver().filter(|driver| *driver != self.me);
-        if let Some((driver, observation)) = driver.zip(self.observation()) {
-            self.send(driver, ControlBody::Observed(observation), out);
+        if let Some(observation) = self.observation() {
+            // The other members may take this node for the driver, and must learn that it cannot propose.
+            let recipients = if self.state.may_vote { Vec::from_iter(driver) } else { peers.clone() };
+            recipients.into_iter().for_each(|to| self.send(to, ControlBody::Observed(observation.clone()), out));
         }
         let driver = driver.filter(|_| !record.is_stable() || record.is_absent(self.me));
         self.reports_sent += 1;
@@ -299,9 +301,9 @@ impl Control {
     }
 
     /// Returns the member that collects progress reports and advances a layout change: the first Paxos voter that is
-    /// up.
+    /// up and has its vote.
     fn driver(&self) -> Option<NodeId> {
-        self.state.record.voters().find(|node| self.up.contains(node))
+        self.state.record.voters().find(|node| self.up.contains(node) && self.may_drive(*node))
     }
 
     fn send_record(&self, to: NodeId, out: &mut ControlOutbox) {

@@ -458,3 +458,23 @@ fn a_record_fences_a_member_only_with_the_consent_of_all_others() {
         assert_eq!(cluster.state("b").record.attendance.is_fenced(fence.node, fence.store), is_fenced, "{bug:?}");
     }
 }
+
+#[test]
+fn a_change_does_not_wait_for_a_member_that_dies_when_it_is_done_or_that_lacks_its_vote() {
+    let (old, new) = (["a", "b", "c", "d", "e"], ["a", "b", "c", "d", "e", "f"]);
+    let record = finalized(5, &old);
+    let layout = Layout { members: layout(5, &new).members, ..record.layout.successor() };
+    let copy =
+        ControlState { may_vote: true, ..ControlState::new(record.after(&Command::Apply(layout), |_| true).unwrap()) };
+    let mut cluster = Cluster::default();
+    // The change stays in its first phase without the joining node.
+    old.iter().for_each(|name| cluster.start(name, copy.clone(), false));
+    cluster.running.remove(&id("e"));
+    cluster.run();
+    assert!(cluster.state("b").record.is_absent(id("e")));
+    // The first voter returns with an empty disk, and cannot restore its vote without the dead member.
+    cluster.start("a", ControlState::new(cluster.state("b").record.clone()), false);
+    cluster.start("f", copy, false);
+    let record = &cluster.state("b").record;
+    assert!(record.is_stable() && record.is_absent(id("a")), "{record:?}");
+}

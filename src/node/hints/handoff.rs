@@ -264,7 +264,11 @@ impl Handoff {
         }
         // An evicted owner never returns, so the remaining owners are all that a write can have.
         let needed = needed.min(view.owners(partition).filter(|node| !view.is_evicted(*node)).count()).max(1);
-        let others: Vec<NodeId> = others().filter(|node| view.is_up(*node)).collect();
+        let mut others: Vec<NodeId> = others().filter(|node| view.is_up(*node)).collect();
+        // An absent owner that is up may have a full disk, and its refusal would keep the hint here.
+        if others.iter().filter(|node| !view.is_absent(**node)).count() >= needed {
+            others.retain(|node| !view.is_absent(*node));
+        }
         if others.len() < needed {
             return Ok(0);
         }

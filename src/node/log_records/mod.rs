@@ -26,8 +26,8 @@ use index::{CHANGE_BYTES, Entry, Index, Position, RecordWriter};
 pub(crate) use view::LogView;
 
 /// The records have the keys `RECORDS, lane u64, number u64` in the log's space, after the rows of every partition.
-const RECORDS: &[u8] = &[0xff, 0];
-const RECORDS_END: &[u8] = &[0xff, 1];
+pub(super) const RECORDS: &[u8] = &[0xff, 0];
+pub(super) const RECORDS_END: &[u8] = &[0xff, 1];
 /// The memory that a record and an entry take beyond their bytes, with the spare capacity of their lists.
 const RECORD_BYTES: usize = 112;
 const ENTRY_BYTES: usize = size_of::<Entry>() * 3 / 2;

@@ -100,7 +100,7 @@ impl Inquiry {
         let mut missing = cx.other_voters(voter.partition);
         // Each chosen proposal has a present voter, and an owner that is new to the partition has lost no vote.
         let is_new = !cx.view.is_owner(voter.partition, cx.options.me);
-        missing.retain(|node| !cx.view.is_absent(*node) || voter.trust == Trust::Lost && !is_new);
+        missing.retain(|node| !cx.view.is_absent(*node) || !voter.may_vote() && !is_new);
         let skips = cx.has_bug(InjectedBug::WipedOwnersVote) && !voter.may_vote()
             || cx.has_bug(InjectedBug::VotesNotMoved) && cx.view.phase().is_some();
         let held = cx.replica.loaded(voter.partition).map_or(0, |state| state.seen.upto(Incarnation::SERIAL));
@@ -141,6 +141,11 @@ impl Inquiry {
 /// a gap, or in the rows of an unfinished full sync. The inquirer gets those by anti-entropy, and asks again.
 pub(super) fn answer(cx: &mut SerialContext, voter: &Voter, to: NodeId, ticket: Ticket) -> Result<(), StoreError> {
     let (partition, applied) = (voter.partition, cx.applied(voter.partition)?);
+    // A newcomer asks only once, and an absent owner may have the proposal that this voter has lost.
+    let is_final = is_moving(cx.view, partition) && !cx.view.is_owner(partition, to);
+    if is_final && voter.trust == Trust::Lost && cx.view.is_owner_beside_absent(partition, cx.options.me) {
+        return Ok(());
+    }
     let reported = cx.exchange.seen_by(to, partition).map_or(0, |theirs| theirs.greatest(Incarnation::SERIAL));
     let shown = voter.vote.accepted.as_ref().map_or(0, Proposal::last).max(applied).max(reported);
     let state = cx.replica.state(cx.overlay, partition)?;

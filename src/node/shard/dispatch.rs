@@ -6,6 +6,7 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::node::effects::Effects;
+use crate::node::handover::withholds_state;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Traffic;
 use crate::node::replica::cache::packed::digest;
@@ -254,6 +255,8 @@ impl Shard {
         }
         let (origin, page_bytes) = ((from, partition, ticket), cx.options.page_bytes);
         match body {
+            HandoverBody::Ask { durable: false, .. } | HandoverBody::Compare(_)
+                if withholds_state(cx, partition, from) => {}
             HandoverBody::Ask { durable, operations_from } => {
                 cx.out.sync_if(durable);
                 if durable {

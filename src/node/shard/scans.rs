@@ -130,6 +130,15 @@ impl Shard {
             out.pages.push((ticket, Err(RequestError::Unavailable { needed: 1, reachable: 0, missing })));
             return Ok(());
         }
+        // As for a read, a level above a majority would have to include the absent members that have held the partition.
+        let missing =
+            self.view.absent_holders(partition).filter(|_| scan.owners_min() > self.view.owner_count() / 2 + 1);
+        let missing: Vec<String> = missing.map(|node| self.view.name_of(node).to_owned()).collect();
+        if !missing.is_empty() {
+            let reachable = up.len() as u8;
+            out.pages.push((ticket, Err(RequestError::Unavailable { needed: reachable + 1, reachable, missing })));
+            return Ok(());
+        }
         // Ask responsive owners first. Among them prefer the local replica, unless it is still bootstrapping.
         let me = self.options.me;
         let is_bootstrapping = up.contains(&me) && self.replica.is_bootstrapping(overlay, partition)?;

@@ -632,7 +632,7 @@ fn absences() -> String {
     let record = Record { origin: 1, epoch: 14, settled: 13, version: 10, change, attendance, ..first };
     let begin = Transition { layout: layout(1, &["b"]), evicted: [NodeId(2)].into(), accept_data_loss: true, joiners };
     let fences = vec![crate::wire::message::Fence { node: NodeId(3), store: StoreId(4) }];
-    let observation = Observation { cannot_finish: true, unreached: [NodeId(2)].into(), fences };
+    let observation = Observation { cannot_finish: true, has_vote: false, unreached: [NodeId(2)].into(), fences };
     let requests =
         [AdminRequest::Run(Command::Begin(begin)), AdminRequest::Store, AdminRequest::CheckCopies(vec![Partition(2)])];
     pin("AdminRequest", requests)

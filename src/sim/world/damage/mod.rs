@@ -80,3 +80,6 @@ impl World {
         self.note_lost(at, &before);
     }
 }
+
+#[cfg(test)]
+mod tests;
