@@ -466,7 +466,7 @@ async fn each_pair_negotiates_its_newest_protocol_and_finalization_shuts_out_ver
 
     b.identity().refuse_peers_below(6);
     assert_eq!(negotiated(&a, &b, &addr).await, Protocol::PeerV10);
-    assert_eq!(negotiated(&client, &b, &addr).await, Protocol::ClientV9);
+    assert_eq!(negotiated(&client, &b, &addr).await, Protocol::ClientV10);
     assert_eq!(negotiated(&old_client, &b, &addr).await, Protocol::ClientV5);
     let (sink, _events) = Recorder::new();
     for refused in [soon(old.dial(&addr, "b", sink.clone())).await, soon(b.dial(&old_addr, "old", sink)).await] {

@@ -122,11 +122,11 @@ mod repairs {
         run_test(LONGEST, async {
             let mut cluster = start(10_000).await;
             let pids = |cluster: &Cluster| [cluster.pid(1), cluster.pid(2)];
-            damage(&mut cluster, 1, "blob", 1).await;
-            damage(&mut cluster, 2, "blob", 2).await;
+            damage(&mut cluster, 1, "blob", 11).await;
+            damage(&mut cluster, 2, "blob", 12).await;
             let before = pids(&cluster);
             for number in [1, 2] {
-                read_at(&cluster, number, number.into()).await;
+                read_at(&cluster, number, 10 + u64::from(number)).await;
             }
             for number in [1, 2] {
                 cluster.until_logged(number, "repaired the store").await;
@@ -157,10 +157,10 @@ mod repairs {
     fn a_node_keeps_its_damaged_copy_until_another_node_has_a_sound_one() {
         run_test(LONGEST, async {
             let mut cluster = start(10_000).await;
-            damage(&mut cluster, 1, "blob", 1).await;
+            damage(&mut cluster, 1, "blob", 11).await;
             cluster.stop(2).await;
             cluster.stop(3).await;
-            let reply = cluster.resp(1).await.line("TW.WITH READ one -- STRLEN photo:1").await;
+            let reply = cluster.resp(1).await.line("TW.WITH READ one -- STRLEN photo:11").await;
             assert!(reply.starts_with("-STOREFAILED"), "{reply}");
             cluster.until_logged(1, "no other node has confirmed a sound copy").await;
             cluster.restart(2).await;

@@ -5,7 +5,6 @@ use std::time::Duration;
 use serde_json::Value;
 use tidewater::data::consistency::Consistency;
 
-use crate::cluster::backup::DIRECTORY;
 use crate::cluster::layout::{members, show};
 use crate::common::{
     Cluster, Collection, LATEST_VERSION, Load, Resp, WAIT_MAX, Workload, free_ports, run_test, told, until,
@@ -123,7 +122,7 @@ async fn apply_partly(cluster: &Cluster, plan: &str, number: usize) {
 #[test]
 fn backups_policies_and_addresses_work_during_a_change_beside_a_dead_member() {
     run_test(LONGEST, async {
-        let mut cluster = Cluster::make_resizable(3, 1, false).await.with("backup", DIRECTORY).started().await;
+        let mut cluster = Cluster::make_resizable(3, 1, false).await.started().await;
         cluster.operate("upgrade finalize --yes").await.expect(0);
         write_ballast(&cluster).await;
         let plan = plan_slow_joiner(&mut cluster).await;

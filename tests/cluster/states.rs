@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tidewater::data::consistency::Consistency;
 
-use crate::cluster::backup::{DIRECTORY, noise};
+use crate::cluster::backup::noise;
 use crate::cluster::bad_input::SmallDisk;
 use crate::cluster::layout::show;
 use crate::common::{Cluster, Collection, Load, Output, WAIT_MAX, Workload, free_ports, run_test, until};
@@ -64,7 +64,7 @@ struct Trial {
 impl Trial {
     async fn start(state: State, disk: Option<SmallDisk>) -> Self {
         let (nodes, zones) = if state == State::ZoneDown { (6, 3) } else { (4, 1) };
-        let cluster = Cluster::make_resizable(nodes, zones, true).await.with("backup", DIRECTORY);
+        let cluster = Cluster::make_resizable(nodes, zones, true).await;
         if let Some(disk) = &disk {
             disk.hold_store(&cluster, BROKEN);
         }

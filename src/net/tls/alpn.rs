@@ -13,7 +13,8 @@
 //! | `tidewater/6 node ORIGIN` | nodes, up to cluster version 6 | a peer link of version 6 |
 //! | `tidewater/5 layout HASH` | nodes, at cluster version 5 | a peer link of version 5 |
 //! | `tidewater/5 layout` | nodes | the link is refused: the nodes have no layout or version in common |
-//! | `tidewater/9` | nodes and clients | a client link of version 9, to which version 10 adds nothing |
+//! | `tidewater/10` | nodes and clients | a client link of version 10 |
+//! | `tidewater/9` | nodes and clients | a client link of version 9 |
 //! | `tidewater/8` | nodes and clients | a client link of version 8 |
 //! | `tidewater/7` | nodes and clients | a client link of version 7 |
 //! | `tidewater/6` | nodes and clients | a client link of version 6 |
@@ -48,7 +49,19 @@ pub(crate) enum Protocol {
     ClientV8,
     /// A client link that can also report an earlier attempt with an unknown outcome.
     ClientV9,
+    /// A client link on which the cluster record also lists absent members.
+    ClientV10,
 }
+
+/// The protocols of client links, most preferred first.
+const CLIENT_PROTOCOLS: [Protocol; 6] = [
+    Protocol::ClientV10,
+    Protocol::ClientV9,
+    Protocol::ClientV8,
+    Protocol::ClientV7,
+    Protocol::ClientV6,
+    Protocol::ClientV5,
+];
 
 /// The protocols of links between members, most preferred first.
 const PEER_PROTOCOLS: [Protocol; 6] =
@@ -66,7 +79,7 @@ impl Protocol {
             Self::PeerV7 | Self::ClientV7 => 7,
             Self::PeerV8 | Self::ClientV8 => 8,
             Self::PeerV9 | Self::ClientV9 => 9,
-            Self::PeerV10 | Self::OtherCluster => 10,
+            Self::PeerV10 | Self::ClientV10 | Self::OtherCluster => 10,
         }
     }
 
@@ -99,11 +112,11 @@ impl Identity {
             Some(origin) => {
                 let peers = PEER_PROTOCOLS.into_iter().filter(|protocol| !self.refuses(*protocol));
                 let peers = peers.flat_map(|protocol| self.peer_strings(protocol, origin)).map(|(string, _)| string);
-                peers.chain([mismatch(), client_v9(), client_v8(), client_v7(), client_v6(), client_v5()]).collect()
+                peers.chain([mismatch()]).chain(CLIENT_PROTOCOLS.map(client_string)).collect()
             }
             // A listener without a layout has no cluster record, on which all of version 6 depends.
-            None if listens => vec![client_v5()],
-            None => vec![client_v9(), client_v8(), client_v7(), client_v6(), client_v5()],
+            None if listens => vec![client_string(Protocol::ClientV5)],
+            None => CLIENT_PROTOCOLS.map(client_string).to_vec(),
         };
         strings.into_iter().map(String::into_bytes).collect()
     }
@@ -112,14 +125,10 @@ impl Identity {
     pub(in crate::net) fn negotiated(&self, peer: &PeerIdentity, selected: &[u8]) -> Result<Protocol, TlsError> {
         let are_nodes = peer.role() == Role::Node && self.bearer().role() == Role::Node;
         let is = |string: String| selected == string.as_bytes();
-        if is(client_v9()) {
-            Ok(Protocol::ClientV9)
-        } else if is(client_v8()) {
-            Ok(Protocol::ClientV8)
-        } else if is(client_v7()) {
-            Ok(Protocol::ClientV7)
-        } else if is(client_v6()) {
-            Ok(Protocol::ClientV6)
+        // Between two nodes, the client string of version 5 means a peer link.
+        let mut clients = CLIENT_PROTOCOLS.into_iter().filter(|protocol| *protocol != Protocol::ClientV5);
+        if let Some(protocol) = clients.find(|protocol| is(client_string(*protocol))) {
+            Ok(protocol)
         } else if is(mismatch()) {
             Err(self.other_layout(peer))
         } else if !are_nodes {
@@ -160,25 +169,9 @@ fn peer_string(protocol: Protocol, origin: u64) -> String {
 }
 
 fn mismatch() -> String {
-    format!("{} layout", client_v5())
+    format!("{DOMAIN}/{PROTOCOL} layout")
 }
 
-fn client_v9() -> String {
-    format!("{DOMAIN}/9")
-}
-
-fn client_v8() -> String {
-    format!("{DOMAIN}/8")
-}
-
-fn client_v7() -> String {
-    format!("{DOMAIN}/7")
-}
-
-fn client_v6() -> String {
-    format!("{DOMAIN}/6")
-}
-
-fn client_v5() -> String {
-    format!("{DOMAIN}/{PROTOCOL}")
+fn client_string(protocol: Protocol) -> String {
+    format!("{DOMAIN}/{}", protocol.version())
 }

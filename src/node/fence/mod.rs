@@ -172,7 +172,7 @@ impl Fences {
     }
 
     /// Returns a member's store ID from the view or else the last persisted one, or the default ID if it is unknown.
-    fn store_of(&self, view: &View, node: NodeId) -> StoreId {
+    pub(super) fn store_of(&self, view: &View, node: NodeId) -> StoreId {
         let announced = Some(view.store_of(node)).filter(|store| *store != StoreId::default());
         announced.or_else(|| self.stores.get(&node).copied()).unwrap_or_default()
     }

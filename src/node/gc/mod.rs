@@ -292,7 +292,8 @@ impl Gc {
                 let is_known = Fences::is_written(cx.overlay, fence)?;
                 if cx.fences.adopt(cx.overlay, fence) {
                     // An emptied node also learns of stores that were replaced long ago.
-                    note_fence(cx, fence, is_known || view.store_of(fence.node) != fence.store);
+                    let is_former = cx.fences.store_of(view, fence.node) != fence.store;
+                    note_fence(cx, fence, is_known || is_former);
                 }
             }
         }
