@@ -119,7 +119,8 @@ fn the_countdown_to_a_fence_survives_the_restart_of_every_member() {
     run_test(LONGEST, async {
         let mut cluster = Cluster::make_resizable(3, 1, false).await.with("", "horizon = '60s'").started().await;
         cluster.until_finalized().await;
-        cluster.until_all_see_each_other().await;
+        // A member consents to a fence only after it has caught up once.
+        cluster.operate("status --wait in-sync --timeout 60s").await.expect(0);
         let first_epoch = cluster.metric(1, "cluster_epoch").await;
         cluster.kill(3).await;
         // Each further epoch records a sixteenth of the maximum downtime.

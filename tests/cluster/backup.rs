@@ -392,7 +392,7 @@ fn a_running_backup_excludes_others_and_a_killed_member_fails_only_that_backup()
         assert!(partial.out.contains("is partial") && partial.err.contains("lacks n3"), "{partial:?}");
         assert!(cluster.metric(1, AGE).await * 1_000 > listed(&cluster).await[1]["age_ms"].as_u64().expect("a time"));
         cluster.kill(2).await;
-        assert!(cluster.operate("backup create").await.expect(1).err.contains("lack a majority"));
+        assert!(cluster.operate("backup create").await.expect(1).err.contains("too few owners"));
 
         destroy(&mut cluster).await;
         assert!(restore(&mut cluster).await.exists("noise:7").await.expect("read").value);

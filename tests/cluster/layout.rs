@@ -157,7 +157,8 @@ fn a_dead_member_is_evicted_and_returns_only_with_an_empty_data_directory() {
         let mut cluster = start(4).await;
         let plan = cluster.plan("set n1 --weight 2").await;
         cluster.kill(4).await;
-        cluster.operate(&format!("layout apply {plan}")).await.fails(1, &["these members are down: n4"]);
+        let changed = cluster.operate(&format!("layout apply {plan} --wait")).await.expect(0);
+        assert!(changed.out.contains("Absent: n4") && !changed.out.contains("cannot finish"), "{changed:?}");
         cluster.operate("layout evict n4").await.fails(2, &["Add --yes"]);
         let evicted = cluster.operate("layout evict n4 --yes --wait --output json").await.expect(0).json();
         assert_eq!(members(&evicted), ["n1", "n2", "n3"]);
@@ -239,18 +240,22 @@ fn a_joiner_with_a_full_disk_is_refused_until_it_has_space() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn circles_survive_a_restart_and_change_only_while_every_member_is_up() {
+async fn circles_survive_a_restart_and_change_beside_a_member_that_is_down() {
     let mut cluster = Cluster::start(3).await;
     cluster.operate("layout fallbacks circle").await.expect(2);
     cluster.operate("layout fallbacks circle --yes --wait").await.expect(0);
     cluster.stop(3).await;
     cluster.until_connected(&[1, 2]).await;
-    cluster.operate("layout fallbacks all").await.fails(1, &["n3"]);
     let refused = cluster.operate("status --wait in-sync --timeout 4s").await.expect(1);
     told(&refused.err, &["waiting: n3 does not answer", "layout evict"]);
     cluster.restart(3).await;
     cluster.until_all_see_each_other().await;
     assert_eq!(cluster.metric(3, "cluster_circles").await, 1);
-    cluster.operate("layout fallbacks all --wait").await.expect(0);
-    assert_eq!(cluster.metric(3, "cluster_circles").await, 0);
+    cluster.stop(3).await;
+    cluster.until_connected(&[1, 2]).await;
+    let widening = cluster.operate("layout fallbacks all").await.expect(0);
+    assert!(!widening.out.contains("cannot finish"), "{widening:?}");
+    cluster.operate("layout show --wait").await.expect(0);
+    cluster.restart(3).await;
+    until("n3 has the setting", WAIT_MAX, async || cluster.metric(3, "cluster_circles").await == 0).await;
 }

@@ -9,6 +9,7 @@ use super::ChangeError;
 use crate::admin::format::counted;
 use crate::data::collect::CollectTree;
 use crate::data::id::{NodeId, Partition, hash64};
+use crate::ring::capability::Capability;
 use crate::ring::layout::{Layout, Member};
 use crate::ring::policy::UnmetPolicy;
 use crate::ring::record::Record;
@@ -77,6 +78,8 @@ pub(crate) struct NodePlan {
     pub bytes_after: u64,
     /// The disk space available to the node, if it is known.
     pub disk_free: Option<u64>,
+    /// True if the node gives up more than it receives, and can be absent until it has done so. It then needs no free space.
+    pub is_relieved: bool,
 }
 
 impl NodePlan {
@@ -88,7 +91,7 @@ impl NodePlan {
     /// Fails if the node is known to lack the space for its new partitions.
     fn check_disk(&self) -> Result<(), ChangeError> {
         match self.disk_free {
-            Some(free) if self.partitions_received > 0 && free <= self.disk_needed() => {
+            Some(free) if !self.is_relieved && self.partitions_received > 0 && free <= self.disk_needed() => {
                 Err(ChangeError::NoSpace { name: self.member.name.clone(), needed: self.disk_needed(), free })
             }
             _ => Ok(()),
@@ -109,6 +112,8 @@ impl LayoutPlan {
         let size = |partition: Partition| sizes.get(&partition).copied().unwrap_or(0);
         let node = |member: &Member| {
             let received = || new.partitions_owned(member.id).filter(|partition| !old.is_owner(*partition, member.id));
+            let given_up = old.partitions_owned(member.id).filter(|partition| !new.is_owner(*partition, member.id));
+            let bytes_received = received().map(size).sum();
             NodePlan {
                 member: member.clone(),
                 before: before.member(member.id).cloned(),
@@ -116,9 +121,10 @@ impl LayoutPlan {
                 partitions_before: old.partitions_owned(member.id).count() as u32,
                 partitions_after: new.partitions_owned(member.id).count() as u32,
                 partitions_received: received().count() as u32,
-                bytes_received: received().map(size).sum(),
+                bytes_received,
                 bytes_after: new.partitions_owned(member.id).map(size).sum(),
                 disk_free: disk_free.get(&member.id).copied(),
+                is_relieved: record.has(Capability::Absences) && given_up.map(size).sum::<u64>() > bytes_received,
             }
         };
         let leaving = before.members.iter().filter(|member| after.member(member.id).is_none());
@@ -272,6 +278,18 @@ mod tests {
         assert_eq!((plan.imbalance(), plan.is_destructive(), plan.warnings.len()), (1.0, false, 0));
         let short = ChangeError::NoSpace { name: "c1".into(), needed: 80_000, free: 79_999 };
         assert_eq!(plan.disk_errors().collect::<Vec<_>>(), [short], "a1 receives nothing");
+    }
+
+    #[test]
+    fn a_full_member_that_gives_up_more_than_it_receives_needs_no_space() {
+        let (before, after) = (zoned(3, &["n11", "n21", "n31", "n41"]), zoned(3, &["n11", "n21", "n31", "n41", "n51"]));
+        let sizes = (0..64).map(|partition| (Partition(partition), 1_000)).collect();
+        let full = before.members.iter().map(|member| (member.id, 0)).collect();
+        let refusals = |version| {
+            let record = Record { version, ..Record::first(before.clone()) };
+            LayoutPlan::new(&record, after.clone(), &sizes, &full).disk_errors().count()
+        };
+        assert_eq!((refusals(9) > 0, refusals(10)), (true, 0));
     }
 
     #[test]

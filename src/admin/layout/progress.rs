@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::Survey;
 use crate::admin::format;
 use crate::data::collect::CollectTree;
+use crate::ring::capability::Capability;
 use crate::ring::layout::Member;
 use crate::ring::record::{Phase, Record};
 
@@ -43,9 +44,14 @@ impl ChangeProgress {
         // A member that lacks only a newer policy or cluster version has no layout change to finish.
         let has_layout = |own: &Record| own.is_stable() && own.layout == record.layout;
         let is_done = |member: &Member| current(member).is_some_and(|status| status.is_done);
-        let skipped = record.active().filter(|member| record.is_absent(member.id) && !is_done(member));
+        // The members list one that is down as absent within moments, so no operator needs to act on it.
+        let will_be_absent = |member: &Member| {
+            record.has(Capability::Absences) && record.may_be_absent(member.id) && survey.status(member).is_none()
+        };
+        let is_absent = |member: &Member| record.is_absent(member.id) || will_be_absent(member);
+        let skipped = record.active().filter(|member| is_absent(member) && !is_done(member));
         let needed = record.indispensable(&skipped.map(|member| member.id).collect_tree());
-        let is_spared = |member: &Member| record.is_absent(member.id) && !needed.contains(&member.id);
+        let is_spared = |member: &Member| is_absent(member) && !needed.contains(&member.id);
         let is_awaited = |member: &&Member| match record.is_stable() {
             _ if is_spared(member) => false,
             true => survey.status(member).is_some_and(|status| !status.is_retired && !has_layout(&status.record)),

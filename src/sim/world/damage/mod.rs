@@ -27,7 +27,8 @@ impl World {
         let mut random = Random::new(draw);
         let at = random.below(self.nodes.len() as u64) as usize;
         let partitions = (0..self.plan.partitions).map(Partition);
-        let keys: Vec<_> = partitions.flat_map(|partition| rows(self, at, partition).into_keys()).collect();
+        let keys_of = |partition| floors::read(self, at, |_| Ok(rows(self, at, partition).into_keys()));
+        let keys: Vec<_> = partitions.flat_map(keys_of).collect();
         if !self.healed && !keys.is_empty() && self.placement().has(Capability::Repairs) {
             let key = random.pick(&keys).to_vec();
             self.trace.line(|| format!("{:>10} {at} gets a damaged row {key:?}", self.now_us));
