@@ -50,7 +50,9 @@ impl World {
         let is_confirmed = |partition: &Partition| (0..self.nodes.len()).any(|other| is_sound(other, *partition));
         // The loss of a partition is that of a disk, which the votes tolerate only while all other nodes are running.
         let are_running = (0..self.nodes.len()).all(|other| other == at || self.nodes[other].is_running());
-        if !damage.is_empty() && !(damage.partitions.iter().all(is_confirmed) && are_running && self.may_lose_disk()) {
+        let may_start =
+            damage.is_empty() || damage.partitions.iter().all(is_confirmed) && are_running && self.may_lose_disk();
+        if !may_start {
             self.after(RESTART_US, Event::Start { node: at });
             return false;
         }
