@@ -5,6 +5,7 @@ use super::events::Event;
 use crate::data::id::Partition;
 use crate::node::damage::{Damage, has_sound_copy, partition_of};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::last_stop::StopMark;
 use crate::ring::capability::Capability;
 use crate::sim::check::{floors, rows};
 use crate::sim::random::Random;
@@ -74,7 +75,8 @@ impl World {
         self.nodes[at].disk.set_broken(Default::default());
         self.nodes[at].disk.commit(&batch, true).expect("a node starts on a disk that works");
         self.note_commit(at, self.nodes[at].incarnation, &Batch::new(), true);
-        // The store has failed, so the node takes a new incarnation, as after a reboot.
+        // A repair voids the mark of an orderly stop, and the node takes a new incarnation, as after a reboot.
+        self.nodes[at].stop_mark = StopMark::Missing;
         self.nodes[at].boots += 1;
         damage.partitions.iter().for_each(|partition| self.levels.votes.lose_partition(at, *partition));
         self.ghost.forgot(at, None, self.now_us);
