@@ -68,10 +68,31 @@ pub enum Finding {
     Differs(Partition, Vec<NodeId>),
 }
 
+/// The reason for which a scrub runs.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+enum Cause {
+    /// The scrub waits at each partition that it cannot compare, so that the restart of an owner does not void the whole pass.
+    #[default]
+    Schedule,
+    /// An operator waits for the result. The scrub skips the partitions of an owner that is down, and postpones the others
+    /// that it cannot compare, so that their waits overlap.
+    Operator,
+}
+
+/// A partition to which a scrub returns after it has tried the others.
+struct Postponed {
+    range: RowRange,
+    tries: u32,
+    mismatches: u32,
+    until_us: u64,
+}
+
 /// The progress of one shard's scrub: a pass that compares its stored rows with those of the other owners.
 #[derive(Default)]
 pub struct Scrub {
+    cause: Cause,
     queue: VecDeque<Partition>,
+    postponed: VecDeque<Postponed>,
     range: Option<RowRange>,
     comparison: Option<Comparison>,
     tries: u32,
@@ -94,6 +115,7 @@ impl Scrub {
             self.next_us = self.next_us.min(now_us + self.pause_us);
             return;
         }
+        self.cause = Cause::Schedule;
         self.queue = partitions.collect();
         self.report = ScrubStatus { running: true, partitions: self.queue.len() as u64, ..ScrubStatus::default() };
         self.pause_us = pause_us;
@@ -105,8 +127,9 @@ impl Scrub {
 
     /// Ends the running scrub, and counts its remaining partitions as skipped.
     pub(crate) fn cancel(&mut self) {
-        self.report.skipped += self.queue.len() as u64 + u64::from(self.range.is_some());
+        self.report.skipped += self.partitions_left();
         self.queue.clear();
+        self.postponed.clear();
         self.comparison = None;
         self.next_partition();
     }
@@ -120,19 +143,32 @@ impl Scrub {
         if let Some(range) = self.range.as_mut().filter(|range| range.partition == position.partition) {
             *range = position;
         }
+        // The earlier process may have finished partitions beyond one that it had postponed.
+        self.report.partitions_done = self.report.partitions.saturating_sub(self.partitions_left());
+    }
+
+    fn partitions_left(&self) -> u64 {
+        (self.queue.len() + self.postponed.len() + usize::from(self.range.is_some())) as u64
     }
 
     /// Returns the start of the first range that the running scrub has not compared yet.
     pub(super) fn position(&self) -> Option<&RowRange> {
-        self.range.as_ref()
+        self.postponed.iter().map(|it| &it.range).chain(&self.range).min_by_key(|range| range.partition)
     }
 
     fn next_partition(&mut self) {
         self.is_unsaved |= self.report.running;
         self.range = self.queue.pop_front().map(|partition| RowRange { partition, from: Bytes::new() });
         (self.tries, self.mismatches) = (0, 0);
-        if self.range.is_none() {
-            self.report.running = false;
+        if self.range.is_some() {
+            return;
+        }
+        match self.postponed.pop_front() {
+            Some(Postponed { range, tries, mismatches, until_us }) => {
+                (self.range, self.tries, self.mismatches) = (Some(range), tries, mismatches);
+                self.next_us = self.next_us.max(until_us);
+            }
+            None => self.report.running = false,
         }
     }
 
@@ -171,9 +207,16 @@ impl Scrub {
     /// Schedules a retry of the current row range after `wait_us`, or skips the partition after too many retries.
     pub fn try_again(&mut self, now_us: u64, wait_us: u64) {
         self.tries += 1;
-        self.next_us = now_us + wait_us.max(self.pause_us);
+        let until_us = now_us + wait_us.max(self.pause_us);
+        self.next_us = match self.cause {
+            Cause::Schedule => until_us,
+            Cause::Operator => now_us + self.pause_us,
+        };
         if self.tries > TRIES_MAX {
             self.skip_partition();
+        } else if let Some(range) = self.range.take_if(|_| self.cause == Cause::Operator) {
+            self.postponed.push_back(Postponed { range, tries: self.tries, mismatches: self.mismatches, until_us });
+            self.next_partition();
         }
     }
 
@@ -321,5 +364,43 @@ mod tests {
         let report = scrub.report();
         assert_eq!((report.running, report.partitions_done, report.rows), (false, 2, 10));
         assert_eq!(scrub.poll_timeout(), u64::MAX);
+    }
+
+    /// Runs an operator's scrub of 100 partitions, and returns its report and its duration.
+    fn run_for_operator(is_comparable: impl Fn(Partition, u64) -> bool) -> (ScrubStatus, u64) {
+        let (mut scrub, mut now_us) = (Scrub::default(), 0);
+        scrub.begin((0..100).map(Partition), 0, 0);
+        scrub.cause = Cause::Operator;
+        while scrub.report().running {
+            now_us = scrub.poll_timeout();
+            let range = scrub.next(now_us).expect("a range is due");
+            let digest = is_comparable(range.partition, now_us).then_some(7);
+            assert_eq!(compare(&mut scrub, now_us, 7, [Some(7), digest]), None);
+        }
+        (scrub.report(), now_us)
+    }
+
+    #[test]
+    fn an_operator_waits_once_for_all_partitions_of_a_lagging_owner() {
+        let (report, took_us) = run_for_operator(|partition, _| partition.0 % 2 == 0);
+        assert_eq!((report.partitions_done, report.skipped, report.rows), (100, 50, 500));
+        assert_eq!(took_us, u64::from(TRIES_MAX) * RETRY_US);
+    }
+
+    #[test]
+    fn a_postponed_partition_is_compared_once_its_owner_has_caught_up() {
+        let (report, took_us) = run_for_operator(|partition, now_us| partition.0 % 2 == 0 || now_us >= 3 * RETRY_US);
+        assert_eq!((report.partitions_done, report.skipped, report.rows, took_us), (100, 0, 1_000, 3 * RETRY_US));
+    }
+
+    #[test]
+    fn a_restart_returns_to_a_postponed_partition() {
+        let mut scrub = begun();
+        scrub.cause = Cause::Operator;
+        assert_eq!(compare(&mut scrub, 0, 7, [Some(7), None]), None);
+        assert_eq!(compare(&mut scrub, 0, 7, [Some(7), Some(7)]), None);
+        let mut restarted = begun();
+        restarted.skip_to(scrub.position().expect("the scrub is running").clone(), scrub.report());
+        assert_eq!((restarted.next(0).map(|range| range.partition), restarted.report().partitions_done), (Some(P), 0));
     }
 }

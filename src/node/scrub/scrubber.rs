@@ -1,6 +1,6 @@
 //! Drives a scrub: reads row ranges, sends their digests to the other owners and acts on mismatches.
 
-use super::{Finding, RowRange, Scrub};
+use super::{Cause, Finding, RowRange, Scrub};
 use crate::data::id::{NodeId, Partition};
 use crate::node::context::ShardContext;
 use crate::node::repair::Repair;
@@ -11,21 +11,10 @@ use crate::wire::message::Body;
 use crate::data::context::Context;
 use crate::wire::message::Ticket;
 
-/// The reason for which a scrub runs.
-#[derive(Clone, Copy, PartialEq, Eq, Default)]
-enum Cause {
-    /// The scrub gives an owner that is down some time to return, so that a restart does not void the whole pass.
-    #[default]
-    Schedule,
-    /// An operator waits for the result, so the scrub skips the partitions of an owner that is down at once.
-    Operator,
-}
-
 /// One shard's scrub and its schedule.
 #[derive(Default)]
 pub(crate) struct Scrubber {
     pub scrub: Scrub,
-    cause: Cause,
     /// The causal context sent with the current comparison, kept to detect writes that arrive during it.
     seen: Context,
     /// Monotonic time at which the next background scrub starts.
@@ -52,14 +41,11 @@ impl Scrubber {
     /// Starts the scrub that an operator has asked for, or lets the running one serve as that.
     pub fn begin_for_operator(&mut self, cx: &mut ShardContext) {
         self.begin(cx, cx.now.mono_us);
-        self.cause = Cause::Operator;
+        self.scrub.cause = Cause::Operator;
     }
 
     /// Starts a scrub (a comparison of stored rows with the other owners) of all partitions that this shard owns.
     pub(super) fn begin(&mut self, cx: &mut ShardContext, at_us: u64) {
-        if !self.scrub.report().running {
-            self.cause = Cause::Schedule;
-        }
         let me = cx.options.me;
         let view = cx.view;
         let mine = view.partitions_owned(me).filter(|partition| cx.replica.share.contains(*partition));
@@ -76,7 +62,7 @@ impl Scrubber {
         let me = cx.options.me;
         let others: Vec<NodeId> = cx.view.owners(partition).filter(|owner| *owner != me).collect();
         let is_owner_down = others.iter().any(|owner| !cx.view.is_up(*owner));
-        if is_owner_down && self.cause == Cause::Operator {
+        if is_owner_down && self.scrub.cause == Cause::Operator {
             self.scrub.skip_partition();
             return Ok(());
         }
