@@ -20,6 +20,13 @@ fi
 mkdir -p /var/lib/context/out
 strip -o /var/lib/context/out/tidewater "$program"
 sed -n '/^FROM debian/,$p' "$deploy/Dockerfile" >/var/lib/context/Dockerfile
+# A development build can link a prebuilt RocksDB, which it looks for at its path in the checkout.
+libraries=$(readelf --dynamic "$program" | sed -n 's/.*Library runpath: \[\(.*\)\]$/\1/p')
+if [ -n "$libraries" ]; then
+    cp -a "$libraries" /var/lib/context/libraries
+    printf 'COPY ["libraries", "%s"]\n' "$libraries" >>/var/lib/context/Dockerfile
+fi
+echo 'RUN tidewater --version' >>/var/lib/context/Dockerfile
 "${podman[@]}" build --quiet --format=docker --isolation=chroot --network=host --pull-never --layers=false \
     --from localhost/base --build-context build=/var/lib/context --tag "localhost/tidewater:$version" /var/lib/context
 # Every pod also needs an image whose process only waits.
