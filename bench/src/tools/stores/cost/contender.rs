@@ -9,7 +9,7 @@ use futures_util::stream;
 
 use super::super::client::Client;
 use super::super::deployment::Deployment;
-use super::workload::{Keys, Request, Requests};
+use super::workload::{Keys, Request, Requests, Workload};
 use crate::cluster::Outcome;
 use crate::each;
 use crate::load::values::Seen;
@@ -56,6 +56,14 @@ impl Contender {
                 }
             }
         }
+    }
+
+    /// Sends `count` requests of a mix of `workloads`, as fast as the store answers.
+    pub(super) async fn send_many(&self, workloads: &[Workload], count: u64) -> Outcome<()> {
+        let requests = (0..count).map(|_| Ok(self.requests.borrow_mut().next(workloads)));
+        let send = async |(): &mut (), request: Request| self.send(&request).await.map(drop);
+        each::drive(repeat_n((), CONCURRENCY), stream::iter(requests), send).await?;
+        Ok(())
     }
 
     /// Writes the first `count` of these keys.

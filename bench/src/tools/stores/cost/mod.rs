@@ -123,7 +123,11 @@ impl Options {
                 store.until_idle().await?;
             }
             results.warm_up.run(cassandra, &self.workloads, self.warm_up_max).await?;
-            cassandra.until_idle().await?;
+            // The warm-up has inserted rows and overwritten others, so Tidewater gets as many requests.
+            tidewater.send_many(&self.workloads, results.warm_up.requests).await?;
+            for store in &stores {
+                store.until_idle().await?;
+            }
             for &workload in &self.workloads {
                 eprintln!("measuring {}", workload.name());
                 let peak = self.take_turns(&stores, workload, None).await?;

@@ -19,7 +19,8 @@ fn method(Results { made, warm_up, keys, missed_writes, .. }: &Results) -> Vec<S
     vec![
         format!(
             "Each store has three nodes and three replicas, and mutual TLS between its nodes. The stores take turns on \
-             {} cores of {}, which they share with the load generator. Figures are medians over the rounds.",
+             {} cores of {}, which they share with the load generator. The workloads' figures are medians over \
+             the rounds. Memory is the highest reading, and the restart ran once.",
             made.machine.cores, made.machine.processor,
         ),
         "Cassandra's documentation asks for at least 2 cores and 8 GB for each production node, and calls 8 cores and \
@@ -36,10 +37,13 @@ fn method(Results { made, warm_up, keys, missed_writes, .. }: &Results) -> Vec<S
          conditional insert is SET NX at quorum, which is not. Its serial insert is linearizable, and also waits for an fsync."
             .into(),
         format!(
-            "Cassandra's paced warm-up had {} requests in {}.",
+            "Cassandra's paced warm-up had {} requests in {}. Tidewater then got as many, so both have a similar history.",
             count(warm_up.requests),
             format::seconds(warm_up.seconds)
         ),
+        "Both stores fsync at the interval in their settings. Cassandra's default is 10 s. Tidewater's is 10 ms, which costs \
+         more CPU than a longer interval, especially at a low rate."
+            .into(),
         "Cassandra occupies the whole heap that it is given, so its memory follows its setting more than its need.".into(),
         format!("The restarted node was killed, and missed {} writes.", count((*missed_writes).into())),
     ]
