@@ -423,7 +423,7 @@ impl RunArgs {
         }
         self.check_clients()?;
         match &self.target {
-            Some(target) if target.nodes.iter().any(|node| node.contains('@')) => {
+            Some(target) if target.nodes.iter().any(|node| node.contains(CREDENTIAL_MARKS)) => {
                 Err("--target takes no user or password: use --user, and put the password in REDISCLI_AUTH".into())
             }
             Some(target) if target.is_rediss() => match self.tls_dir {
@@ -513,7 +513,14 @@ impl RunArgs {
     }
 }
 
+/// The characters of a URL that introduce a password.
+const CREDENTIAL_MARKS: [char; 2] = ['@', '?'];
+
 fn address(text: &str) -> Result<Address, String> {
+    // `checked_workload` refuses a password in the address, because an error of this parser would repeat it.
+    if text.contains(CREDENTIAL_MARKS) {
+        return Ok(Address { protocol: Protocol::Resp, nodes: vec![text.to_owned()] });
+    }
     let wrong = || {
         format!(
             "'{text}' is not a target: use quic://HOST:PORT,..., resp://HOST:PORT,... or, for RESP over TLS, rediss://HOST:PORT,..."
@@ -530,8 +537,7 @@ fn address(text: &str) -> Result<Address, String> {
         node.rsplit_once(':')
             .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0))
     };
-    // `checked_workload` refuses a password in the address, because an error of this parser would repeat it.
-    if !nodes.iter().all(fits) && !rest.contains('@') {
+    if !nodes.iter().all(fits) {
         return Err(wrong());
     }
     let prefix = if scheme == "rediss" { TLS_SCHEME } else { "" };
@@ -668,8 +674,12 @@ mod tests {
         assert!(refused("run --target resp://a:1 --tls-dir tls").contains("--quic"));
         assert!(refused("run --target rediss://a:1").contains("--tls-dir"));
         assert!(run("run --target rediss://a:1 --tls-dir tls").checked_workload().is_ok());
-        let with_password = refused("run --target rediss://ada:hunter2@a --tls-dir tls");
-        assert!(with_password.contains("REDISCLI_AUTH") && !with_password.contains("hunter2"));
+        for target in
+            ["rediss://ada:hunter2@a", "ada:hunter2@a:1", "valkeys://:hunter2@a:1", "rediss://a:1?password=hunter2"]
+        {
+            let with_password = refused(&format!("run --target {target} --tls-dir tls"));
+            assert!(with_password.contains("REDISCLI_AUTH") && !with_password.contains("hunter2"), "{with_password}");
+        }
         assert!(refused("run --wait 1").contains("--write-level"));
         assert!(refused("run --protocol resp --clients 2").contains("connections of its own"));
         assert!(refused("run --connections 4 --clients 5").contains("only 4 workers"));

@@ -13,8 +13,8 @@ use crate::cluster::Outcome;
 use crate::load::contended::queues::in_progress_list;
 use crate::load::pool::Connector;
 use crate::results::WrittenKeys;
-use crate::target::Commands;
 use crate::target::resp::Resp;
+use crate::target::{Commands, Reply};
 
 /// The number of deletions in flight.
 const WORKERS: usize = 32;
@@ -43,14 +43,29 @@ impl WrittenKeys {
     }
 }
 
-/// Deletes the keys. A deletion first reads its key, and reads from all owners so that it misses no write.
-pub(crate) async fn remove(keys: &WrittenKeys, connector: &Connector, is_serial: bool) -> Outcome<()> {
-    match connector {
+/// The error of a run that has written to a running cluster, and has ended without results.
+#[derive(Debug)]
+pub(crate) struct Stranded {
+    pub why: String,
+    pub keys: WrittenKeys,
+}
+
+impl std::fmt::Display for Stranded {
+    fn fmt(&self, out: &mut std::fmt::Formatter) -> std::fmt::Result {
+        write!(out, "{}; the run's keys, b{:08x}:NUMBER, stay in the cluster", self.why, self.keys.run)
+    }
+}
+
+impl std::error::Error for Stranded {}
+
+/// Deletes the keys, and returns the number that existed. A deletion first reads its key, and reads from all owners so that it misses no write.
+pub(crate) async fn remove(keys: &WrittenKeys, connector: &Connector, is_serial: bool) -> Outcome<u64> {
+    let counts = match connector {
         Connector::Native { options, consistency, .. } => {
             let client = Client::connect((**options).clone()).await?;
             let client = if is_serial { client.serial() } else { client };
             let client = &client.with(Consistency { read: Level::All, ..*consistency });
-            try_join_all((0..WORKERS).map(|worker| remove_share(keys, worker, client))).await?;
+            try_join_all((0..WORKERS).map(|worker| remove_share(keys, worker, client))).await?
         }
         Connector::Resp(shared, options) => {
             let share = |worker: usize| {
@@ -58,41 +73,48 @@ pub(crate) async fn remove(keys: &WrittenKeys, connector: &Connector, is_serial:
                 target.read_from_all();
                 remove_share(keys, worker, target)
             };
-            try_join_all((0..WORKERS).map(share)).await?;
+            try_join_all((0..WORKERS).map(share)).await?
         }
-    }
-    Ok(())
+    };
+    Ok(counts.into_iter().sum())
 }
 
 trait Deleter {
-    async fn delete_key(&mut self, name: &str) -> Result<(), String>;
+    /// Returns true if the key existed.
+    async fn delete_key(&mut self, name: &str) -> Result<bool, String>;
 }
 
 impl Deleter for &Client {
-    async fn delete_key(&mut self, name: &str) -> Result<(), String> {
-        self.delete(name).await.map(drop).map_err(|error| error.to_string())
+    async fn delete_key(&mut self, name: &str) -> Result<bool, String> {
+        self.delete(name).await.map(|answer| answer.value).map_err(|error| error.to_string())
     }
 }
 
 impl Deleter for Resp {
-    async fn delete_key(&mut self, name: &str) -> Result<(), String> {
+    async fn delete_key(&mut self, name: &str) -> Result<bool, String> {
         let words = ["DEL".as_bytes(), name.as_bytes()];
-        self.command(name.as_bytes(), &words).await.map(drop).map_err(|refusal| refusal.why.to_owned())
+        let reply = self.command(name.as_bytes(), &words).await.map_err(|refusal| refusal.why.to_owned())?;
+        Ok(matches!(reply, Reply::Integer(1..)))
     }
 }
 
-async fn remove_share(keys: &WrittenKeys, worker: usize, mut deleter: impl Deleter) -> Result<(), String> {
+async fn remove_share(keys: &WrittenKeys, worker: usize, mut deleter: impl Deleter) -> Result<u64, String> {
+    let mut count = 0;
     for name in keys.names().skip(worker).step_by(WORKERS) {
-        let mut attempts = 1;
-        while let Err(why) = deleter.delete_key(&name).await {
-            if attempts == ATTEMPTS_MAX {
-                return Err(format!("{name} could not be removed in {attempts} attempts: {why}"));
+        for attempt in 1.. {
+            match deleter.delete_key(&name).await {
+                Ok(existed) => {
+                    count += u64::from(existed);
+                    break;
+                }
+                Err(why) if attempt == ATTEMPTS_MAX => {
+                    return Err(format!("{name} could not be removed in {attempt} attempts: {why}"));
+                }
+                Err(_) => sleep(RETRY_PAUSE).await,
             }
-            attempts += 1;
-            sleep(RETRY_PAUSE).await;
         }
     }
-    Ok(())
+    Ok(count)
 }
 
 #[cfg(test)]
@@ -100,9 +122,9 @@ mod tests {
     use super::*;
 
     impl Deleter for &mut Vec<String> {
-        async fn delete_key(&mut self, name: &str) -> Result<(), String> {
+        async fn delete_key(&mut self, name: &str) -> Result<bool, String> {
             self.push(name.to_owned());
-            Ok(())
+            Ok(true)
         }
     }
 

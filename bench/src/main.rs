@@ -56,15 +56,10 @@ fn start(options: &Options) -> Outcome<bool> {
         return tools::remove_keys::of_earlier_run(options, earlier).map(|()| true);
     }
     let folder = tools::files::create_folder(options.args.out.clone())?;
-    let run = tools::progress::measure(options)?;
+    let run = tools::remove_keys::measure_or_list(options, &folder)?;
     let written = report::write_runs(std::slice::from_ref(&run), &folder)?;
     println!("{}\nreport      {}", report::run_summary(&run), written.page.display());
-    if run.details.keys_left.is_some() {
-        println!("keys        {}", tools::remove_keys::advice(&folder));
-        if options.more.remove_keys.is_some() {
-            return Err("--remove-keys: some of the run's keys are still in the cluster".into());
-        }
-    }
+    tools::remove_keys::advise(options, &run, &folder)?;
     Ok(Verdict::of_run(&run).state == State::Kept)
 }
 

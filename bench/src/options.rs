@@ -160,7 +160,7 @@ impl Options {
             ),
             (
                 matches!(more.remove_keys, Some(Some(_))),
-                "--remove-keys=DIR generates no load, so only `tidewater bench run` takes it",
+                "--remove-keys=DIR generates no load, so only `run` and `levels` take it",
             ),
             (
                 workload.scans() && self.guarantees() != Guarantees::default(),

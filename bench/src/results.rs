@@ -70,6 +70,9 @@ pub struct Details {
     pub(crate) keys_left: Option<WrittenKeys>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) neighbours: Option<NeighbourFigures>,
+    /// The run had no access to the status of a running cluster's nodes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) faults_unobserved: bool,
 }
 
 /// The cost of a scenario's neighbours to the requests of the load.

@@ -1,9 +1,8 @@
 //! Drives one run: start or connect to a cluster, preload keys, warm up, measure with faults, heal, and verify.
 
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, watch};
@@ -14,6 +13,7 @@ use crate::args::{Protocol, RunArgs};
 use crate::check::last;
 use crate::check::ledger::Ledger;
 use crate::check::promises::Promises;
+use crate::cleanup::Stranded;
 use crate::cluster::Outcome;
 use crate::faults::injection::Injection;
 use crate::faults::injector::{Injector, NodeInjector};
@@ -75,6 +75,19 @@ struct Plan {
     duration: Duration,
 }
 
+/// The state of a run's load, which outlives a failed run.
+struct Load {
+    world: Arc<World>,
+    clients: Arc<Clients>,
+}
+
+fn written_keys(World { ledger, .. }: &World, clients: &Clients) -> WrittenKeys {
+    match &clients.contended {
+        Some(workload) => workload.written_keys(),
+        None => WrittenKeys::new(ledger.run, (0..ledger.claimed()).filter(|key| ledger.is_written(*key)), false),
+    }
+}
+
 /// A preloaded cluster with its load generator and fault player.
 struct Ready {
     plan: Plan,
@@ -111,7 +124,23 @@ pub async fn run_with(
     progress: &mpsc::Sender<Progress>,
     stop: impl AsyncFn(),
 ) -> Outcome<Run> {
-    let mut ready = unless(stop(), prepare(options, words, progress)).await?;
+    let load = OnceLock::new();
+    let run = drive(options, words, progress, stop, &load).await;
+    run.map_err(|error| match load.get().filter(|_| options.args.target.is_some()) {
+        Some(Load { world, clients }) => Stranded { why: error.to_string(), keys: written_keys(world, clients) }.into(),
+        None => error,
+    })
+}
+
+/// Sets `load` before the first write.
+async fn drive(
+    options: &Options,
+    words: &[String],
+    progress: &mpsc::Sender<Progress>,
+    stop: impl AsyncFn(),
+    load: &OnceLock<Load>,
+) -> Outcome<Run> {
+    let mut ready = unless(stop(), prepare(options, words, progress, load)).await?;
     let world = ready.world.clone();
     let (interrupt, interrupted) = watch::channel(false);
     let stopped_twice = async {
@@ -135,8 +164,8 @@ pub async fn run_with(
         let removed = unless(stop(), cleanup::remove(keys, &ready.subject.door, options.guarantees().serial)).await;
         match removed {
             // A write that some owners lack may bring its key back.
-            Ok(()) if run.results.check.not_level => {}
-            Ok(()) => run.details.keys_left = None,
+            Ok(_) if run.results.check.not_level => {}
+            Ok(_) => run.details.keys_left = None,
             Err(why) => announce(progress, &format!("the removal stopped: {why}")),
         }
     }
@@ -161,7 +190,12 @@ async fn heal(player: &mut Player<Injection>, progress: &mpsc::Sender<Progress>)
 }
 
 /// Starts or connects to a cluster, preloads the keys and waits for the replicas to converge.
-async fn prepare(options: &Options, words: &[String], progress: &mpsc::Sender<Progress>) -> Outcome<Ready> {
+async fn prepare(
+    options: &Options,
+    words: &[String],
+    progress: &mpsc::Sender<Progress>,
+    load: &OnceLock<Load>,
+) -> Outcome<Ready> {
     let args = &options.args;
     let (schedule, steps) = args.schedule_with_steps()?;
     steps.check(args.target.is_none(), schedule.resizes())?;
@@ -233,6 +267,7 @@ async fn prepare(options: &Options, words: &[String], progress: &mpsc::Sender<Pr
     if clients.contended.is_none() {
         announce(progress, &format!("preloading {} keys", args.keys));
     }
+    load.get_or_init(|| Load { world: world.clone(), clients: clients.clone() });
     pool.go(Stage::Fill).await?;
     if let Some(neighbours) = runner.as_ref().and_then(|runner| runner.neighbours.as_ref()) {
         neighbours.preload(&plan.steps, |phase| announce(progress, phase)).await?;
@@ -385,7 +420,8 @@ impl Ready {
             anomalies: self.clients.contended.as_ref().map(Contended::anomalies).unwrap_or_default(),
             limits: Limits { machine_cpu_share: measured.machine_cpu_share, ..sum.limits },
             events: sum.events.figures(&self.world, |side| self.clients.side_name(side)),
-            keys_left: self.plan.args.target.is_some().then(|| self.written_keys()),
+            keys_left: self.plan.args.target.is_some().then(|| written_keys(&self.world, &self.clients)),
+            faults_unobserved: self.plan.args.target.is_some() && self.subject.is_tidewater && self.poller.is_none(),
         };
         let run = Run { results, details };
         self.keep_evidence(&run, progress);
@@ -436,14 +472,6 @@ impl Ready {
             () = report_check_progress(&self.world, keys, progress) => {}
         }
         Ok(true)
-    }
-
-    fn written_keys(&self) -> WrittenKeys {
-        let ledger = &self.world.ledger;
-        match &self.clients.contended {
-            Some(workload) => workload.written_keys(),
-            None => WrittenKeys::new(ledger.run, (0..ledger.claimed()).filter(|key| ledger.is_written(*key)), false),
-        }
     }
 
     /// Keeps a local cluster's files if the checker found a violation.

@@ -355,11 +355,34 @@ fn a_run_removes_its_own_keys_and_no_others() {
     let after_second = count();
     let flag = format!("--remove-keys={}", kept.out.path().join("out").display());
     let later = bench(line).arg(flag).output().expect("it was built");
-    let counts = [after_first, after_second, count()];
+    let after_later = count();
+    let (interrupted, removed_rest) = interrupt_preload_and_remove(&folder.path().join("interrupted"));
+    let counts = [after_first, after_second, after_later, count()];
     host.kill().and_then(|()| host.wait()).expect("a child of ours");
     assert!(is_ready && kept.output.contains("repeat the command with --remove-keys="), "{}", kept.output);
     assert!(removed.code == Some(0) && later.status.success(), "{} {later:?}", removed.output);
-    assert_eq!(counts, [Some(320), Some(320), Some(300)]);
+    assert!(String::from_utf8_lossy(&later.stdout).contains("found and removed: 20"), "{later:?}");
+    assert!(interrupted.contains("stay in the cluster; to remove") && removed_rest.status.success(), "{interrupted}");
+    assert!(!String::from_utf8_lossy(&removed_rest.stdout).contains("removed: 0"), "{removed_rest:?}");
+    assert_eq!(counts, [Some(320), Some(320), Some(300), Some(300)]);
+}
+
+/// Returns the last lines of a run that is interrupted during its preload, and the output of the removal that it advises.
+fn interrupt_preload_and_remove(out: &std::path::Path) -> (String, Output) {
+    let line = "run --target resp://127.0.0.1:22260 --keys 1000000 --connections 1";
+    let mut run = bench(line).arg("--out").arg(out).stderr(Stdio::piped()).spawn().expect("it was built");
+    let mut progress = BufReader::new(run.stderr.take().expect("a pipe")).lines().map_while(Result::ok);
+    progress.find(|line| line.contains("preloading"));
+    if let Ok(mut server) = redis::Client::open("redis://127.0.0.1:22260").and_then(|client| client.get_connection()) {
+        let mut is_writing =
+            || redis::cmd("KEYS").arg("*").query::<Vec<String>>(&mut server).map(|keys| keys.len() > 300);
+        while is_writing() == Ok(false) && run.try_wait().is_ok_and(|status| status.is_none()) {}
+    }
+    Command::new("kill").args(["-INT", &run.id().to_string()]).status().expect("kill runs");
+    let said = progress.collect();
+    run.wait().expect("a child of ours");
+    let flag = format!("--remove-keys={}", out.join("keys.json").display());
+    (said, bench(line).arg(flag).output().expect("it was built"))
 }
 
 #[test]

@@ -6,7 +6,8 @@ use crate::results::EventFigures;
 
 pub(crate) const TITLE: &str = "Starts and ends of faults";
 pub(crate) const NOTE: &str = "A row covers the requests until the next event, and a fault's start also those in flight. \
-    Errors count as replies. First success: the time from the event until a later request succeeded.";
+    Errors count as replies. First success: the time from the event until a later request succeeded. \
+    An observed fault starts when it is detected, so its row lacks the requests that ended before then.";
 /// Maximum rows in a terminal.
 const LINES_MAX: usize = 40;
 

@@ -74,6 +74,9 @@ impl Verdict {
         if !results.cut_short.is_empty() {
             details.insert(0, format!("Reason for the early end: {}.", results.cut_short));
         }
+        if run.details.faults_unobserved {
+            headline += " Faults could not be observed without --quic, so all requests count as healthy.";
+        }
         let (limits, evidence): (Vec<_>, Vec<_>) = limits::find(run).into_iter().unzip();
         if !limits.is_empty() {
             headline += &format!(" The figures were limited by {}.", distinct(limits.into_iter()).join(" and "));

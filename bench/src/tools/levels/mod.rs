@@ -10,6 +10,7 @@ use clap::{Args, Command, FromArgMatches, ValueEnum, value_parser};
 use tidewater::data::consistency::Level as Replicas;
 
 use self::output::{Comparison, Trial};
+use super::remove_keys;
 use crate::args::{self, RunArgs};
 use crate::cluster::Outcome;
 use crate::load::keys::Distribution;
@@ -152,6 +153,9 @@ fn peak(scenario: &Options, clients: u32, duration: Duration) -> Options {
 
 pub(super) fn main(words: &[String]) -> Outcome<()> {
     let (own, options) = parse(words)?;
+    if let Some(Some(earlier)) = &options.more.remove_keys {
+        return remove_keys::of_earlier_run(&options, earlier);
+    }
     let folder = super::files::create_folder(options.args.out.clone())?;
     let mut plans: Vec<_> = own.levels.iter().map(|level| (*level, None)).collect();
     for clients in own.peak_clients.iter().filter(|_| !own.peak_duration.is_zero()) {
@@ -169,7 +173,7 @@ pub(super) fn main(words: &[String]) -> Outcome<()> {
             ),
         };
         eprintln!("run {} of {}: {name}", at + 1, plans.len());
-        let failure = match super::progress::measure(&level.apply(load)) {
+        let failure = match remove_keys::measure_or_list(&level.apply(load), &folder.join(&name)) {
             Ok(run) => {
                 report::write_runs(std::slice::from_ref(&run), &folder.join(&name))?;
                 let cut_short = run.results.cut_short.clone();
@@ -187,9 +191,11 @@ pub(super) fn main(words: &[String]) -> Outcome<()> {
     println!("{}", comparison.summary());
     comparison.write(&folder)?;
     println!("report      {}", folder.join("report.html").display());
+    let advise = |trial: &Trial| remove_keys::advise(&options, &trial.run, &folder.join(&trial.name));
+    let removals: Vec<_> = comparison.trials().map(advise).collect();
     match comparison.trials().find(|trial| Verdict::of_run(&trial.run).state != State::Kept) {
         _ if !comparison.cut_short.is_empty() => Err(comparison.cut_short.as_str().into()),
         Some(trial) => Err(format!("the run {} did not pass", trial.name).into()),
-        None => Ok(()),
+        None => removals.into_iter().collect(),
     }
 }
