@@ -240,6 +240,11 @@ impl Shard {
         self.coordinator.requests().operations()
     }
 
+    /// Returns the earliest epoch in which one of those requests was admitted.
+    pub(crate) fn oldest_waiting_epoch(&mut self) -> Option<u64> {
+        self.coordinator.requests().oldest_epoch()
+    }
+
     /// Drains the client requests that became blocked in the current batch by a transaction, a script or a flush.
     pub(crate) fn take_waiting_requests(&mut self) -> Vec<super::io::RequestTicket> {
         let mut tickets = self.coordinator.requests().take_awaiting_units();

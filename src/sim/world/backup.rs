@@ -169,6 +169,8 @@ impl World {
             (old.epoch, self.placement().version().max(RECORD_VERSION)),
             &old.layout,
         );
+        // A restore keeps the policies, and the operator repeats any later ones before the clients return.
+        record.policies.extend(self.moves.iter().flat_map(|moves| moves.latest().record.policies.iter().cloned()));
         if self.planted == InjectedBug::RestoreKeepsOrigin {
             record.origin = old.origin;
         }
@@ -273,10 +275,8 @@ impl World {
     }
 
     /// In a run with layout changes, makes `record` the latest one and lets the operator begin.
-    fn install_restored_record(&mut self, mut record: Record) {
+    fn install_restored_record(&mut self, record: Record) {
         let Some(moves) = &mut self.moves else { return };
-        // A restore keeps the policies, and the operator repeats any later ones before the clients return.
-        record.policies = moves.latest().record.policies.clone();
         (moves.configured, moves.old_release) = (BTreeSet::new(), BTreeSet::new());
         moves.reached = (0..self.nodes.len()).map(|at| (at, record.epoch)).collect_tree();
         moves.epochs.insert(record.epoch, Decided { view: View::of_record(&record), record, at_us: self.now_us });
