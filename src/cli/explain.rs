@@ -121,6 +121,7 @@ fn rows(nodes: &[NodeReply]) -> String {
         let object = Object::new(known.rows.iter().cloned());
         for (path, row) in &known.rows {
             let mut fates = row.entries(path).map(|entry| match object.generation_of_entry(entry) {
+                None if object.is_marked_removed(entry) => ", removed in another attempt",
                 None => ", superseded by a retry",
                 Some(generation) if generation != entry.life => ", written after the expiry",
                 Some(_) => "",
@@ -216,6 +217,9 @@ fn entries(path: &Path, row: &Row, wall_ms: u64) -> Vec<String> {
         }
         Row::Deadline(marker) if path.marked_operation().is_some() => {
             vec![format!("retry marker{}: the attempt of {:?} counts", by(marker.dot), marker.stamp.incarnation)]
+        }
+        Row::Deadline(marker) if path.is_marker() => {
+            vec![format!("removal marker{}: it removes one entry from other attempts", by(marker.dot))]
         }
         Row::Deadline(deadline) => {
             let generation = path.generation().map(in_generation).unwrap_or_default();

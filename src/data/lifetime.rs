@@ -5,6 +5,8 @@
 //!    still add to `g` afterwards. Such an entry, a *survivor*, belongs to the successor of `g`.
 //! 2. **One attempt of an operation counts.** A retry writes a *marker* that names the coordinator of that attempt. The
 //!    entries of all other attempts are *superseded*.
+//! 3. **A removal takes an entry from every attempt.** If the removal may have missed one, it writes a *removal marker*, which
+//!    supersedes the same entry in the repeated attempts until then.
 
 use std::collections::BTreeMap;
 use std::iter::successors;
@@ -96,10 +98,11 @@ impl ExpiryCopy {
 }
 
 impl Effect {
-    /// Returns true if the effect copies or closes an existing expiry. Such a row is meant to lose to every later change of
-    /// the TTL, so an owner does not report that change as a newer write.
+    /// Returns true if the effect copies or closes an existing expiry, or is a removal marker. Such a row is meant to lose to
+    /// every later one, so an owner does not report that one as a newer write.
     pub(crate) fn repeats_expiry(&self) -> bool {
         self.closes_generation()
+            || self.path.marked_entry().is_some()
             || matches!(self.put, Some(Put::Deadline { stamp, at_ms: Some(_) }) if stamp.hlc == ExpiryCopy::TIME)
     }
 }
@@ -143,6 +146,13 @@ impl Object {
     pub(crate) fn is_superseded(&self, entry: Written) -> bool {
         let operation = entry.provenance.and_then(|it| it.operation).filter(|_| self.has_expiry_rows());
         operation.and_then(|operation| self.winner(operation)).is_some_and(|winner| winner != entry.dot.incarnation)
+            || entry.tag.is_some() && self.is_marked_removed(entry)
+    }
+
+    /// Returns true if a removal has taken the entry from another attempt, and the entry was written until then.
+    pub(crate) fn is_marked_removed(&self, entry: Written) -> bool {
+        let Some(Row::Deadline(marker)) = entry.tag.and_then(|tag| self.rows.get(&tag.marker())) else { return false };
+        entry.provenance.is_some_and(|provenance| Some(provenance.written_ms) < marker.cutoff_ms())
     }
 
     /// Returns the generations whose expiry the entry has survived, and then the one to which it belongs.

@@ -130,7 +130,7 @@ impl Delta {
                 None | Some(Put::Register { payload: None, .. } | Put::Floor { .. } | Put::RetriedRemoved { .. })
             ) || effect.closes_generation()
                 || Section::HEAD.name_at(&effect.path).is_some()
-                || effect.path.marked_operation().is_some()
+                || effect.path.is_marker()
         };
         self.mutations.iter().all(|one| one.effects.iter().all(takes))
     }

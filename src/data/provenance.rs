@@ -7,20 +7,24 @@
 //! |---|---|
 //! | an effect, a string, a field, a member or a flag | a dot in `removes` whose counter no writer can reach |
 //! | a retried increment | such a dot in `tallies`, for each attempt. [`SUPERSEDED`] is another dot that is no link. |
+//! | an entry of a repeated attempt | a second such dot, which holds its [`EntryTag`] |
 //! | a sibling | a row of the variant `Field` at the sibling's path |
 //! | a tally | the upper bits of `added`, whose lower bits then count back from the tally's dot |
 
 use super::clock::{Hlc, Stamp};
-use super::id::{Dot, Incarnation, OpId, hash64};
+use super::id::{Dot, Incarnation, OpId, hash64, mix64};
 use super::mutation::{Effect, Mutation};
 use super::path::{Component, Path};
 use super::row::{AddTag, Generation, Put, Register, Retried, Row, Sibling, Tally};
+use super::types::Type;
 
 /// The bits of a time in Unix milliseconds. They suffice until the year 2248.
 const TIME_BITS: u32 = 43;
 const TIME_MAX: u64 = (1 << TIME_BITS) - 1;
 /// The bits above the time in the counter of a dot that stands for a provenance.
 const IN_DOT: u64 = 1 << 55;
+/// The counter of a dot that stands for an [`EntryTag`].
+const IS_ENTRY_TAG: u64 = IN_DOT | 1 << TIME_BITS;
 /// The flag of a tally's `added` that holds a time.
 const IN_TALLY: u64 = 1 << 63;
 const DISTANCE_BITS: u32 = 63 - TIME_BITS;
@@ -43,13 +47,88 @@ impl OperationTag {
     pub fn marker(self) -> Path {
         Path::new(Component::Deadline, self.0.to_be_bytes()[1..].to_vec())
     }
+
+    /// Returns the TTL generation that a repeated attempt starts, if it needs a new one.
+    pub fn generation(self) -> Generation {
+        Generation(mix64(self.0) | 1)
+    }
+}
+
+/// A 48-bit name for one entry of an operation, which is the same in all attempts that replace the same entries. It needs
+/// cluster version 10.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct EntryTag(u64);
+
+impl EntryTag {
+    const BYTES: usize = 6;
+    /// The lowest bits depend only on the row.
+    const ROW_MASK: u64 = (1 << 12) - 1;
+
+    /// Returns the tag of the entry at `path` that replaces the entries `replaced`. Returns `None` for the types whose
+    /// attempts can put one element into different rows.
+    pub fn of(operation: OperationTag, path: &Path, replaced: &[Dot]) -> Option<Self> {
+        let row = Self::row_hash(path)?;
+        let replaced = replaced.iter().fold(0, |all, dot| all ^ mix64(dot.incarnation.0 ^ mix64(dot.counter)));
+        let hash = mix64(operation.0 ^ mix64(row ^ mix64(replaced))) >> (64 - 8 * Self::BYTES);
+        Some(Self(hash & !Self::ROW_MASK | row & Self::ROW_MASK))
+    }
+
+    fn row_hash(path: &Path) -> Option<u64> {
+        match Type::of_path(path)? {
+            Type::Set | Type::Hash | Type::SortedSet | Type::Flag => Some(hash64(&path.member)),
+            // An operation writes one sibling, whose path is its dot.
+            Type::Siblings => Some(0),
+            Type::String | Type::HyperLogLog | Type::List | Type::Stream => None,
+        }
+    }
+
+    /// Returns false if the tag certainly names no entry of the row at `path`.
+    pub fn may_be_in(self, path: &Path) -> bool {
+        Self::row_hash(path).is_some_and(|row| (row ^ self.0) & Self::ROW_MASK == 0)
+    }
+
+    /// Returns the path of the entry's removal marker.
+    pub fn marker(self) -> Path {
+        Path::new(Component::Deadline, self.0.to_be_bytes()[8 - Self::BYTES..].to_vec())
+    }
+
+    pub fn to_dot(self) -> Dot {
+        Dot { incarnation: Incarnation(self.0), counter: IS_ENTRY_TAG }
+    }
+
+    fn among(dots: &[Dot]) -> Option<Self> {
+        dots.last().filter(|dot| dot.counter == IS_ENTRY_TAG).map(|dot| Self(dot.incarnation.0))
+    }
+
+    /// Gives their tags to the entries that `mutations` add. Call this after [`Provenance::record`].
+    pub fn record(mutations: &mut [Mutation]) {
+        for effect in mutations.iter_mut().flat_map(|mutation| &mut mutation.effects) {
+            let operation = effect.provenance().and_then(|provenance| provenance.operation);
+            let tag = operation.and_then(|operation| Self::of(operation, &effect.path, effect.removed()));
+            effect.removes.extend(tag.map(Self::to_dot));
+        }
+    }
 }
 
 impl Path {
     /// Returns the operation whose marker this is. A marker's name is one byte too short to name a TTL generation.
     pub(crate) fn marked_operation(&self) -> Option<OperationTag> {
-        let is_marker = self.component == Component::Deadline && self.member.len() == 7;
-        is_marker.then(|| OperationTag(self.member.iter().fold(0, |tag, byte| tag << 8 | u64::from(*byte))))
+        self.marker_name(7).map(OperationTag)
+    }
+
+    /// Returns the entry whose removal marker this is.
+    pub(crate) fn marked_entry(&self) -> Option<EntryTag> {
+        self.marker_name(EntryTag::BYTES).map(EntryTag)
+    }
+
+    /// Returns true for the marker of an operation, and for a removal marker.
+    pub(crate) fn is_marker(&self) -> bool {
+        self.marked_operation().is_some() || self.marked_entry().is_some()
+    }
+
+    fn marker_name(&self, bytes: usize) -> Option<u64> {
+        let is_marker = self.component == Component::Deadline && self.member.len() == bytes;
+        is_marker.then(|| self.member.iter().fold(0, |tag, byte| tag << 8 | u64::from(*byte)))
     }
 }
 
@@ -107,7 +186,8 @@ impl Provenance {
 
 /// Splits a `removes` into the dots of mutations and those that stand for a provenance, which always come last.
 pub(super) fn split(removes: &[Dot]) -> (&[Dot], &[Dot]) {
-    let count = removes.iter().rev().take_while(|dot| Provenance::of_dot(**dot).is_some()).count();
+    let is_provenance = |dot: &&Dot| dot.counter == IS_ENTRY_TAG || Provenance::of_dot(**dot).is_some();
+    let count = removes.iter().rev().take_while(is_provenance).count();
     removes.split_at(removes.len() - count)
 }
 
@@ -208,30 +288,44 @@ pub(crate) struct Written {
     /// The TTL generation that the coordinator chose.
     pub life: Generation,
     pub provenance: Option<Provenance>,
+    /// Set if a repeated attempt wrote the entry, so that a removal marker can supersede it.
+    pub tag: Option<EntryTag>,
+}
+
+impl Written {
+    fn new(dot: Dot, life: Generation, removes: &[Dot]) -> Self {
+        Self { dot, life, provenance: Provenance::among(removes), tag: EntryTag::among(removes) }
+    }
+
+    /// Returns the paths of the markers that can supersede the entry.
+    pub fn markers(self) -> impl Iterator<Item = Path> {
+        let operation = self.provenance.and_then(|provenance| provenance.operation);
+        operation.map(OperationTag::marker).into_iter().chain(self.tag.map(EntryTag::marker))
+    }
 }
 
 impl Register {
     pub(crate) fn written(&self) -> Written {
-        Written { dot: self.dot, life: self.life, provenance: Provenance::among(&self.removes) }
+        Written::new(self.dot, self.life, &self.removes)
     }
 }
 
 impl AddTag {
     pub(crate) fn written(&self) -> Written {
-        Written { dot: self.dot, life: self.life, provenance: Provenance::among(&self.removes) }
+        Written::new(self.dot, self.life, &self.removes)
     }
 }
 
 impl Row {
     /// Returns the entries of the row at `path`, live or not. A tally or a retried increment is one entry.
     pub(crate) fn entries(&self, path: &Path) -> impl Iterator<Item = Written> + use<'_> {
-        let counted = |dot, provenance| Some(Written { dot, life: path.generation()?, provenance });
+        let counted = |dot, provenance| Some(Written { dot, life: path.generation()?, provenance, tag: None });
         let (mut registers, mut births, mut single): (&[Register], &[AddTag], _) = (&[], &[], None);
         match self {
             Row::Register(register) => single = register.payload.as_ref().map(|_| register.written()),
             Row::Field(entries) => registers = entries,
             Row::Births(entries) => births = entries,
-            Row::Sibling(sibling) => single = Some(Written { dot: sibling.dot, life: sibling.life, provenance: None }),
+            Row::Sibling(sibling) => single = Some(Written::new(sibling.dot, sibling.life, &[])),
             Row::Counter { tally, .. } => single = tally.and_then(|tally| counted(tally.dot, tally.provenance())),
             Row::Retried(retried) => {
                 single = retried.dots.first().and_then(|dot| counted(*dot, Provenance::among(&retried.tallies)));
@@ -252,7 +346,9 @@ impl Row {
         if let Row::Retried(retried) = self {
             return retried.tallies.iter().copied().filter(|dot| Provenance::of_dot(*dot).is_some()).collect();
         }
-        let provenance = self.entries(path).find(|entry| entry.dot == dot).and_then(|entry| entry.provenance);
-        self.removed_by(dot).iter().copied().chain(provenance.map(Provenance::to_dot)).collect()
+        let entry = self.entries(path).find(|entry| entry.dot == dot);
+        let provenance = entry.and_then(|entry| entry.provenance).map(Provenance::to_dot);
+        let tag = entry.and_then(|entry| entry.tag).map(EntryTag::to_dot);
+        self.removed_by(dot).iter().copied().chain(provenance).chain(tag).collect()
     }
 }

@@ -97,6 +97,7 @@ capabilities! {
     }
     WHOLE_EFFECTS_VERSION {
         SupersededIncrements: "The retry of an increment supersedes an earlier attempt in another TTL generation.",
+        EntryTags: "A removal or a change of the TTL covers the attempts of an addition that it has not read.",
         RecordedReplies: "The reply to a write whose ID a node has chosen is in the record of that ID or in a string, and needs no message.",
         BundledPops: "A bundle can pop, and its driver recovers the elements if the outcome is unknown.",
         WholeBundles: "A bundle's writes travel in one message, so a bundle can move data and run any commands of a transaction.",

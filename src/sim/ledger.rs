@@ -26,9 +26,9 @@ pub(crate) struct Change {
     pub log: LogEntry,
 }
 
-/// Returns true if a mutation only marks the other attempts of its operation as superseded.
+/// Returns true if a mutation only marks the entries of other attempts as superseded.
 pub(crate) fn is_marker(log: &LogEntry) -> bool {
-    log.paths.first().is_some_and(|path| path.marked_operation().is_some())
+    log.paths.first().is_some_and(|path| path.is_marker())
 }
 
 /// The parts of a stored entry that its log entry lacks.

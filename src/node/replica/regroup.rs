@@ -54,13 +54,30 @@ impl Replica {
             |row: &Row| matches!(row, Row::Deadline(expiry) if expiry.cutoff_ms().is_some_and(|ms| ms <= newest_ms));
         // A serial command that makes an expiry final keeps its cutoff.
         let is_same = matches!(versions, [Some(Row::Deadline(old)), Some(Row::Deadline(new))] if old.cutoff_ms() == new.cutoff_ms());
-        if path.marked_operation().is_some() || !is_same && versions.into_iter().flatten().any(may_have_survivors) {
+        if path.is_marker() || !is_same && versions.into_iter().flatten().any(may_have_survivors) {
             self.regrouping.0.entry(prefix.to_vec()).or_default().needs_scan = true;
         }
     }
 
+    /// Returns true if a write of the operation `op_id` to the row at `path` may change the fate of an entry in a row that
+    /// the delta's mutations before it (`applied`) have not written.
+    #[inline]
+    pub(super) fn may_regroup(
+        &self,
+        now: Now,
+        partition: Partition,
+        op_id: Option<OpId>,
+        path: &Path,
+        applied: &[Mutation],
+    ) -> bool {
+        if let Some(tag) = path.marked_entry() {
+            return !applied.iter().flat_map(|mutation| &mutation.effects).any(|effect| tag.may_be_in(&effect.path));
+        }
+        path.component == Component::Deadline && (!path.is_marker() || self.may_hold_attempt(now, partition, op_id))
+    }
+
     /// Returns false if this replica certainly stores no entry of the operation.
-    pub(super) fn may_hold_attempt(&self, now: Now, partition: Partition, op_id: Option<OpId>) -> bool {
+    fn may_hold_attempt(&self, now: Now, partition: Partition, op_id: Option<OpId>) -> bool {
         op_id.is_none_or(|op_id| self.may_have_applied(now, op_id))
             || self.id_gaps.contains_key(&partition)
             || self.loaded(partition).is_none_or(|state| state.unsure)

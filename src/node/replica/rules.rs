@@ -110,8 +110,8 @@ impl Rulebook {
     }
 
     pub fn cover_entry(&mut self, overlay: &Overlay, prefix: &[u8], entry: Written) -> Result<(), StoreError> {
-        if let Some(operation) = entry.provenance.and_then(|it| it.operation) {
-            self.fetch(overlay, prefix, operation.marker())?;
+        for marker in entry.markers() {
+            self.fetch(overlay, prefix, marker)?;
         }
         // Each expiry row may show that the entry has survived into a further generation.
         loop {

@@ -59,6 +59,7 @@ impl Shard {
                     let (Background { repair, .. }, cx) = &mut self.split_background(now, overlay, out);
                     repair.handle_link_down(cx, peer);
                     let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
+                    coordinator.retries.note_down(&cx, peer);
                     coordinator.lose_link(&mut cx, peer)?;
                 }
                 _ => {}

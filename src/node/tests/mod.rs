@@ -52,6 +52,7 @@ mod sessions;
 mod streams;
 mod transfers;
 mod ttls;
+mod unseen_attempts;
 mod vouchers;
 mod wear;
 mod whole_retries;

@@ -6,7 +6,7 @@
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::id::{OpId, hash64};
 use crate::data::lifetime::ExpiryCopy;
-use crate::data::mutation::{Basis, Delta, Entry};
+use crate::data::mutation::{Basis, Delta, Effect, Entry, Mutation};
 use crate::data::object::Object;
 use crate::data::op::DeadlineCondition;
 use crate::data::path::{Component, Path};
@@ -111,7 +111,7 @@ pub(super) fn generation_for_addition(out: &mut Mutations, facts: &Facts, named:
         // The owners may know that generation 0 has expired, so a fallback coordinator starts a new one. An increment
         // stays in generation 0: another attempt may be there, and a deletion removes both only if they share a row.
         None if object.deadlines().next().is_none() && !facts.owner && named.is_none() => {
-            return start_generation(out, object, out.new_generation());
+            return start_any_generation(out, object);
         }
         None if object.deadlines().next().is_none() => return Generation(0),
         None => {}
@@ -133,7 +133,7 @@ pub(super) fn generation_for_addition(out: &mut Mutations, facts: &Facts, named:
     match named.filter(|generation| !object.rows.contains_key(&Path::deadline(*generation))) {
         Some(generation) if !facts.fresh => rejoin_generation(out, facts, generation),
         Some(generation) => start_generation(out, object, generation),
-        None => start_generation(out, object, out.new_generation()),
+        None => start_any_generation(out, object),
     }
 }
 
@@ -170,6 +170,19 @@ pub fn basis(facts: &Facts, delta: &Delta) -> Basis {
         beside: beside().filter(|entry| entry.life == generation).map(Box::new),
         added,
     }
+}
+
+/// Starts a new generation. A repeated attempt takes the one that its operation names, so that an `EXPIRE` which has read only
+/// an earlier attempt can cover it. That `EXPIRE` may already have run, so the row gets one of the earliest timestamps.
+fn start_any_generation(out: &mut Mutations, object: &Object) -> Generation {
+    let Some(generation) = out.repeats_in.filter(|generation| object.expiry(*generation).is_none()) else {
+        return start_generation(out, object, out.new_generation());
+    };
+    let dot = out.mint.dot();
+    let put = Some(Put::Deadline { stamp: Stamp { hlc: Hlc(dot.counter), ..out.mint.stamp }, at_ms: None });
+    let effect = Effect { path: Path::deadline(generation), removes: Vec::new(), put };
+    out.list.push(Mutation { dot, effects: vec![effect] });
+    generation
 }
 
 fn start_generation(out: &mut Mutations, object: &Object, generation: Generation) -> Generation {

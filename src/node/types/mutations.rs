@@ -18,6 +18,8 @@ pub(crate) struct Mutations<'a> {
     pub list: Vec<Mutation>,
     /// The TTL generations that the write may reuse. Without a pool, the write reuses none.
     pub pool: Option<GenerationPool<'a>>,
+    /// The generation that the write starts if it needs a new one, because it repeats an earlier attempt.
+    pub repeats_in: Option<Generation>,
 }
 
 /// Returns true if `object` holds a string's value, expired or not.
@@ -27,7 +29,7 @@ pub(super) fn has_stored_string(object: &Object) -> bool {
 
 impl<'a> Mutations<'a> {
     pub fn new(mint: &'a mut DotAllocator) -> Self {
-        Self { mint, list: Vec::new(), pool: None }
+        Self { mint, list: Vec::new(), pool: None, repeats_in: None }
     }
 
     pub fn push(&mut self, effects: Vec<Effect>) -> Dot {

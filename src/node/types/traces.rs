@@ -39,7 +39,7 @@ impl Traces {
         let mut is_empty = true;
         for (path, put) in rows {
             is_empty = false;
-            if path.marked_operation().is_none() {
+            if !path.is_marker() {
                 *self.rows.entry(path.clone()).or_default() |= put;
             }
         }

@@ -53,6 +53,7 @@ use super::unit::trial::{Done, Runner, try_bundle};
 use super::waiting::key_lock::await_key;
 use super::waiting::serial_decision::pass_decision;
 use super::write::build::{Change, PreRead, StoredWrite, plan_write, store_expiring_rows, store_write};
+use super::write::decision::WriteDecision;
 use super::write::replicate::replicate;
 use super::{Origin, missing};
 use crate::data::op::{Outcome, Reply, Request, RequestError, Response};
@@ -209,6 +210,9 @@ impl Lifecycle {
         }
         if running.confirmed.is_some() {
             decision = unshared::revise(cx, &running, decision, (&mut rows.object, &mut rows.surplus.effects))?;
+        }
+        if let WriteDecision::Replicate(delta, _) = &mut decision {
+            self.retries.cover_unseen_attempts(cx, &running, delta, &rows.object)?;
         }
         store_write(cx, running, rows, decision)
     }

@@ -117,6 +117,7 @@ impl Lifecycle {
     /// Continues the requests that await `node`, which has become unresponsive.
     pub(crate) fn stop_awaiting(&mut self, cx: &mut RequestContext, node: NodeId) -> Result<(), StoreError> {
         self.confirmer.note_interruption(cx.now.mono_us);
+        self.retries.note_unresponsive(cx, node);
         self.forwarder.search_ahead(cx, node);
         self.end_light_waits(cx, node)?;
         let awaits = |running: &InFlightRequest| running.stage.awaited().contains(&node);

@@ -47,7 +47,8 @@ pub(super) fn read(
     let mut paths: BTreeSet<Path> = expired.map(|generation| Path::deadline(*generation)).collect_tree();
     // A retry must not restart the generation of its first attempt, and must replace that attempt's marker.
     if let Some(op_id) = running.request.op_id {
-        paths.extend([Path::deadline(named_by(op_id)), OperationTag::of(op_id).marker()]);
+        let operation = OperationTag::of(op_id);
+        paths.extend([Path::deadline(named_by(op_id)), Path::deadline(operation.generation()), operation.marker()]);
     }
     add_stored(cx, running, &mut rows, paths)?;
     Ok(rows)

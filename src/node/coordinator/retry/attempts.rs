@@ -9,10 +9,10 @@ use crate::data::clock::{Hlc, Stamp};
 use crate::data::id::{Dot, Incarnation, NodeId, OpId};
 use crate::data::mutation::{Delta, Effect, Mutation};
 use crate::data::object::Object;
-use crate::data::op::RequestError;
+use crate::data::op::{Request, RequestError};
 use crate::data::provenance::{OperationTag, Provenance};
 use crate::data::rerun::Rerun;
-use crate::data::row::{Put, Row};
+use crate::data::row::{Generation, Put, Row};
 use crate::node::coordinator::AWAITED_US;
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::request::InFlightRequest;
@@ -54,6 +54,13 @@ impl Marker {
     pub fn mutation(self, mint: &mut DotAllocator) -> Mutation {
         let effect = Effect { path: self.operation.marker(), removes: Vec::new(), put: Some(self.put(mint.stamp.hlc)) };
         Mutation { dot: mint.dot(), effects: vec![effect] }
+    }
+
+    /// Returns the generation that the attempt starts if it needs a new one. Garbage collection may have dropped that
+    /// generation on some owners if this node has `promised` a watermark since the operation began, and it must not restart then.
+    pub fn generation(self, cx: &RequestContext, request: &Request, promised: Hlc) -> Option<Generation> {
+        let is_recent = request.op_id.is_some_and(|op_id| op_id.wall_ms().min(cx.now.wall_ms) > promised.wall_ms());
+        (is_recent && cx.view.has(Capability::EntryTags)).then(|| self.operation.generation())
     }
 
     /// Hides the other attempts' entries from the plan. Read repair may have brought them without their operation ID, and

@@ -4,6 +4,7 @@
 //! If two coordinators have both applied an increment, `counter_dedup` keeps later reads from counting it twice.
 //! `attempts` handles a retry that has found no earlier attempt, although there may be one. `irreversible` keeps a pop
 //! from running twice, and `unseen_pops` keeps the recovery of a failed one from undoing a removal.
+//! `unseen_attempts` keeps the retry of an addition from undoing a removal or a TTL on the other side of a network partition.
 
 pub(super) mod attempts;
 pub(super) mod counter_dedup;
@@ -11,6 +12,7 @@ pub(super) mod duplicate;
 pub(super) mod first_reply;
 pub(super) mod irreversible;
 pub(super) mod released;
+pub(super) mod unseen_attempts;
 
 mod unseen_pops;
 
@@ -24,6 +26,7 @@ pub(crate) struct Retries {
     foreign_attempts: irreversible::ForeignAttempts,
     /// Since when removals have left notes on account of each peer that has not been heard since.
     unheard_since_us: BTreeMap<NodeId, u64>,
+    splits: unseen_attempts::Splits,
 }
 
 impl Retries {

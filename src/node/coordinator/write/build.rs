@@ -22,6 +22,7 @@ use crate::node::coordinator::request::{ExtraReadState, InFlightRequest, Payload
 use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::retry::attempts::{Marker, marker};
 use crate::node::coordinator::retry::irreversible::has_outlived_its_key;
+use crate::node::coordinator::retry::unseen_attempts::tag_entries;
 use crate::node::coordinator::store::{existing, is_syncing, store_locally};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
@@ -280,9 +281,10 @@ pub(in crate::node::coordinator) fn plan_write(
     let (operation, narrowed) = (running.decoded.operation(&request.op), &running.paging.narrowed);
     let closures =
         (deletes && running.provenance(cx).is_some()).then(|| with_expiry.closures(wall_ms, || !knows_all()));
+    let repeats_in = marker.and_then(|marker| marker.generation(cx, request, promised));
     let mut planned = Ok(Reply::Bool(false));
     let make = |mint: &mut DotAllocator| {
-        let mut out = Mutations { pool, ..Mutations::new(mint) };
+        let mut out = Mutations { pool, repeats_in, ..Mutations::new(mint) };
         out.list.extend(marker.map(|marker| marker.mutation(out.mint)));
         if is_idle {
             out.push(Vec::new());
@@ -305,6 +307,9 @@ pub(in crate::node::coordinator) fn plan_write(
     running.secure_id(&mut delta);
     if let Some(provenance) = running.provenance(cx) {
         provenance.record(&mut delta.mutations);
+        if marker.is_some() {
+            tag_entries(cx, &mut delta, promised);
+        }
     }
     if needs.handling == Handling::Increments {
         running.provisional.tally_before = previous_tally(&delta, object).and_then(|tally| tally.provenance());
@@ -483,7 +488,7 @@ fn check_limits(cx: &RequestContext, delta: &Delta, others: &Object) -> Result<(
 /// Returns true if a delta with several entries takes more than half of a message. The other half is reserved for
 /// sending the write again with a corrected timestamp or expiry, which may repeat every entry. One value of any
 /// allowed size passes with the small rows that accompany it, such as a retry's marker.
-pub(super) fn is_too_large(delta: &Delta, message_bytes_max: usize) -> bool {
+pub(in crate::node::coordinator) fn is_too_large(delta: &Delta, message_bytes_max: usize) -> bool {
     const COMPANIONS_BYTES_MAX: usize = 16 << 10;
     let entries = delta.mutations.iter().map(|mutation| mutation.effects.len()).sum::<usize>();
     let one_value = || delta.key.bytes.len() + payload_sizes(delta).max().unwrap_or(0) + COMPANIONS_BYTES_MAX;

@@ -435,7 +435,7 @@ impl Replica {
                     None => NoteAction::Delete,
                 }
             }
-            Row::Deadline(marker) if path.marked_operation().is_some() => match has_passed(marker, cut) {
+            Row::Deadline(marker) if path.is_marker() => match has_passed(marker, cut) {
                 true => NoteAction::DropMarkers(key),
                 false => NoteAction::Later(marker.at_ms.unwrap_or(floor_ms)),
             },

@@ -1,6 +1,7 @@
 //! Collects markers, and the entries that they supersede.
 //!
 //! Once the watermark has passed an operation's last possible attempt, every owner has all of its entries and its final marker.
+//! Likewise, no entry that a removal marker supersedes can appear once the watermark has passed that marker's time.
 //! Each owner then drops the superseded entries, and the marker last. One scan of a key serves all its markers that are due.
 
 use super::{Collected, STEP_MAX};
@@ -24,9 +25,8 @@ pub(super) struct MarkerScan {
 
 impl MarkerScan {
     pub fn new(overlay: &Overlay, prefix: &[u8], cut: &GcBounds) -> Result<Self, StoreError> {
-        let rules = stored_rules(overlay, prefix)?;
-        let due = rules.markers().filter(|(_, marker)| super::has_passed(marker, cut));
-        let due = Object::new(due.map(|(operation, marker)| (operation.marker(), Row::Deadline(*marker))));
+        let mut due = stored_rules(overlay, prefix)?;
+        due.rows.retain(|path, row| path.is_marker() && matches!(row, Row::Deadline(it) if super::has_passed(it, cut)));
         Ok(Self { prefix: prefix.to_vec(), due, from: component_start(prefix, Component::Flag as u8) })
     }
 

@@ -157,7 +157,7 @@ impl StoredRow {
     /// Returns the paths of the expiry rows and markers that this row's entries name.
     fn rules(&self) -> impl Iterator<Item = Path> {
         let entries = || self.row.entries(&self.path);
-        let markers = entries().filter_map(|entry| Some(entry.provenance?.operation?.marker()));
+        let markers = entries().flat_map(|entry| entry.markers());
         entries().map(|entry| entry.life).chain(self.path.generation()).map(Path::deadline).chain(markers)
     }
 

@@ -487,8 +487,7 @@ impl Replica {
         }
         let as_of = self.as_of(overlay, now, partition)?;
         let Some(Row::Deadline(deadline)) = get_row(overlay, at)? else { return Ok(false) };
-        Ok(path.marked_operation().is_some()
-            || deadline.at_ms.is_some_and(|at_ms| as_of.has_ended(deadline.stamp, at_ms)))
+        Ok(path.is_marker() || deadline.at_ms.is_some_and(|at_ms| as_of.has_ended(deadline.stamp, at_ms)))
     }
 
     /// Completes a full sync by adopting the peer's state from when the sync began: its causal context (`seen`) and the
