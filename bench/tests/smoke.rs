@@ -381,7 +381,7 @@ fn interrupt_preload_and_remove(out: &std::path::Path) -> (String, Output) {
     Command::new("kill").args(["-INT", &run.id().to_string()]).status().expect("kill runs");
     let said = progress.collect();
     run.wait().expect("a child of ours");
-    let flag = format!("--remove-keys={}", out.join("keys.json").display());
+    let flag = format!("--remove-keys={}", out.display());
     (said, bench(line).arg(flag).output().expect("it was built"))
 }
 

@@ -48,7 +48,12 @@ fn advice(path: &Path) -> String {
 /// Removes the keys that an earlier run left in the target. `path` is that run's directory, its `results.json` or
 /// its [`LIST`].
 pub(crate) fn of_earlier_run(options: &Options, path: &Path) -> Outcome<()> {
-    let file = if path.is_dir() { path.join("results.json") } else { path.to_owned() };
+    let (results, list) = (path.join("results.json"), path.join(LIST));
+    let file = match path.is_dir() {
+        true if list.exists() && !results.exists() => list,
+        true => results,
+        false => path.to_owned(),
+    };
     let name = file.display();
     let json = std::fs::read(&file).map_err(|error| format!("--remove-keys: {name}: {error}"))?;
     let keys = serde_json::from_slice::<WrittenKeys>(&json)
