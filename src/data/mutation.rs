@@ -114,6 +114,11 @@ impl Entry {
 }
 
 impl Mutation {
+    /// Returns true if the mutation removes entries by dot, and writes nothing.
+    pub(crate) fn is_removal(&self) -> bool {
+        self.effects.first().is_some_and(|effect| effect.put.is_none())
+    }
+
     /// Returns true if the mutation adds an increment to a tally (one node's sum of its own increments to a counter).
     /// Retracting an increment does not count.
     pub fn adds_to_a_tally(&self) -> bool {

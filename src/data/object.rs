@@ -443,7 +443,7 @@ impl Object {
     /// and counter rows.
     pub fn essential(&self, path: &Path, row: &Row, wall_ms: u64) -> Option<Row> {
         let shows = |entry, born_with| self.shows(entry, born_with, wall_ms);
-        if path.marked_operation().is_some() || path.generation().is_some() && !self.shows_count(path, row, wall_ms) {
+        if path.is_marker() || path.generation().is_some() && !self.shows_count(path, row, wall_ms) {
             return None;
         }
         match row {

@@ -25,6 +25,8 @@ const TIME_MAX: u64 = (1 << TIME_BITS) - 1;
 const IN_DOT: u64 = 1 << 55;
 /// The counter of a dot that stands for an [`EntryTag`].
 const IS_ENTRY_TAG: u64 = IN_DOT | 1 << TIME_BITS;
+/// The highest 16 bits of a generation that an operation's tag names.
+const OF_ATTEMPT: u64 = 0xa77f;
 /// The flag of a tally's `added` that holds a time.
 const IN_TALLY: u64 = 1 << 63;
 const DISTANCE_BITS: u32 = 63 - TIME_BITS;
@@ -50,7 +52,14 @@ impl OperationTag {
 
     /// Returns the TTL generation that a repeated attempt starts, if it needs a new one.
     pub fn generation(self) -> Generation {
-        Generation(mix64(self.0) | 1)
+        Generation(OF_ATTEMPT << 48 | mix64(self.0) >> 16 | 1)
+    }
+}
+
+impl Generation {
+    /// Returns true for every [`OperationTag::generation`], and for one in 65,536 other generations.
+    pub(crate) fn is_of_attempt(self) -> bool {
+        self.0 >> 48 == OF_ATTEMPT
     }
 }
 
@@ -61,30 +70,18 @@ pub(crate) struct EntryTag(u64);
 
 impl EntryTag {
     const BYTES: usize = 6;
-    /// The lowest bits depend only on the row.
-    const ROW_MASK: u64 = (1 << 12) - 1;
 
     /// Returns the tag of the entry at `path` that replaces the entries `replaced`. Returns `None` for the types whose
     /// attempts can put one element into different rows.
     pub fn of(operation: OperationTag, path: &Path, replaced: &[Dot]) -> Option<Self> {
-        let row = Self::row_hash(path)?;
-        let replaced = replaced.iter().fold(0, |all, dot| all ^ mix64(dot.incarnation.0 ^ mix64(dot.counter)));
-        let hash = mix64(operation.0 ^ mix64(row ^ mix64(replaced))) >> (64 - 8 * Self::BYTES);
-        Some(Self(hash & !Self::ROW_MASK | row & Self::ROW_MASK))
-    }
-
-    fn row_hash(path: &Path) -> Option<u64> {
-        match Type::of_path(path)? {
-            Type::Set | Type::Hash | Type::SortedSet | Type::Flag => Some(hash64(&path.member)),
+        let row = match Type::of_path(path)? {
+            Type::Set | Type::Hash | Type::SortedSet | Type::Flag => hash64(&path.member),
             // An operation writes one sibling, whose path is its dot.
-            Type::Siblings => Some(0),
-            Type::String | Type::HyperLogLog | Type::List | Type::Stream => None,
-        }
-    }
-
-    /// Returns false if the tag certainly names no entry of the row at `path`.
-    pub fn may_be_in(self, path: &Path) -> bool {
-        Self::row_hash(path).is_some_and(|row| (row ^ self.0) & Self::ROW_MASK == 0)
+            Type::Siblings => 0,
+            Type::String | Type::HyperLogLog | Type::List | Type::Stream => return None,
+        };
+        let replaced = replaced.iter().fold(0, |all, dot| all ^ mix64(dot.incarnation.0 ^ mix64(dot.counter)));
+        Some(Self(mix64(operation.0 ^ mix64(row ^ mix64(replaced))) >> (64 - 8 * Self::BYTES)))
     }
 
     /// Returns the path of the entry's removal marker.

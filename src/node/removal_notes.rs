@@ -99,7 +99,10 @@ impl ExpiryNote {
             Some(Put::Deadline { stamp, at_ms }) => Some(Self { written: stamp.hlc, expires_ms: at_ms }),
             _ => None,
         };
-        effects(delta).find_map(expiry).filter(|_| object.rows.keys().any(can_be_popped))
+        effects(delta)
+            .filter(|effect| !effect.path.is_marker())
+            .find_map(expiry)
+            .filter(|_| object.rows.keys().any(can_be_popped))
     }
 }
 

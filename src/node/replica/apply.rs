@@ -86,8 +86,7 @@ impl Replica {
             let last = delta.mutations.iter().map(|mutation| mutation.dot.counter).max();
             state.spent = state.spent.max(last.unwrap_or(0));
         }
-        // The mutations from here on have all been applied by this call.
-        let mut applied_from = 0;
+        let mut has_skipped = false;
         for (index, mutation) in delta.mutations.iter().enumerate() {
             let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded above");
             let entry = |mut paths: Vec<Path>| {
@@ -112,18 +111,19 @@ impl Replica {
                     self.attach_op_id(overlay, now, partition, mutation.dot, &entry)?;
                     self.deduplicate_entry(overlay, now, partition, mutation.dot, &entry, again)?;
                 }
-                applied_from = index + 1;
+                has_skipped = true;
                 continue;
             }
             if mutation.dot.incarnation == me && !minted && mutation.dot.counter > state.spent {
-                (self.amnesia, applied_from) = (true, index + 1);
+                (self.amnesia, has_skipped) = (true, true);
                 continue;
             }
             let dead = state.dead.contains(&mutation.dot) && self.planted != InjectedBug::DeadForgotten;
+            let applied = if has_skipped { &[] } else { &delta.mutations[..index] };
             let mut stored = super::bulk_removal::stored_rows(overlay, prefix, &mutation.effects)?.into_iter();
             for effect in &mutation.effects {
                 let mut stored = stored.next().flatten();
-                if self.may_regroup(now, partition, delta.op_id, &effect.path, &delta.mutations[applied_from..index]) {
+                if self.may_regroup(now, partition, delta.op_id, &effect.path, applied) {
                     stored = self.fetch_row(overlay, &lookup_key(prefix, &effect.path))?;
                     let new = effect.put.clone().map(|put| Row::born(put, mutation.dot, &[]));
                     self.note_rule(partition, prefix, &effect.path, [stored.as_ref(), new.as_ref()]);

@@ -59,8 +59,8 @@ impl Replica {
         }
     }
 
-    /// Returns true if a write of the operation `op_id` to the row at `path` may change the fate of an entry in a row that
-    /// the delta's mutations before it (`applied`) have not written.
+    /// Returns true if a write of the operation `op_id` to the row at `path` may change the fate of an entry whose row the batch
+    /// does not write. `applied` holds the delta's earlier mutations, or none if this replica has skipped one of them.
     #[inline]
     pub(super) fn may_regroup(
         &self,
@@ -70,8 +70,9 @@ impl Replica {
         path: &Path,
         applied: &[Mutation],
     ) -> bool {
-        if let Some(tag) = path.marked_entry() {
-            return !applied.iter().flat_map(|mutation| &mutation.effects).any(|effect| tag.may_be_in(&effect.path));
+        // An operation's removal markers concern only the rows of its last removal, which precedes them.
+        if path.marked_entry().is_some() {
+            return op_id.is_none() || !applied.iter().any(Mutation::is_removal);
         }
         path.component == Component::Deadline && (!path.is_marker() || self.may_hold_attempt(now, partition, op_id))
     }

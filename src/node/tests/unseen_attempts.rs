@@ -145,6 +145,19 @@ fn a_change_of_the_ttl_applies_to_both_attempts() {
 }
 
 #[test]
+fn a_write_beside_the_second_attempt_follows_the_ttl_after_the_first_attempt_is_gone() {
+    let mut cluster = Cluster::of(&["z"; 5], 1);
+    cluster.split_during(sadd(&["a"]), FAR_SIDES[0]);
+    cluster.run(4, "k", sadd(&["z"]));
+    let removal = Op::SetRemove { members: names(&["a"]) };
+    for op in [expire(Some(cluster.now.wall_ms + 5_000)), sadd(&["b"]), removal, expire(None)] {
+        cluster.run(0, "k", op);
+    }
+    cluster.heal_split();
+    cluster.assert_on_owners(&Op::SetMembers, &Reply::Members(names(&["b", "z"])), "the TTL is cleared");
+}
+
+#[test]
 fn a_removal_writes_no_marker_beside_one_dead_member_or_long_after_a_split_began() {
     for (down, wait_s) in [(&[4][..], 0), (&[3, 4], 3)] {
         let mut cluster = Cluster::of(&["z"; 5], 1);

@@ -28,7 +28,7 @@ pub enum TargetGeneration {
 /// The number of empty, unexpired generations that a string may have before a `SET` reuses one of any coordinator.
 const EMPTY_GENERATIONS_MAX: usize = 3;
 
-/// Once a key has this many unexpired expiry rows, an increment stops deriving a new generation from its operation ID,
+/// Once a key has this many unexpired expiry rows, a write stops deriving a new generation from its operation ID,
 /// because such a generation cannot be reused.
 const NAMED_GENERATIONS_MAX: usize = 3;
 
@@ -111,7 +111,7 @@ pub(super) fn generation_for_addition(out: &mut Mutations, facts: &Facts, named:
         // The owners may know that generation 0 has expired, so a fallback coordinator starts a new one. An increment
         // stays in generation 0: another attempt may be there, and a deletion removes both only if they share a row.
         None if object.deadlines().next().is_none() && !facts.owner && named.is_none() => {
-            return start_any_generation(out, object);
+            return start_any_generation(out, facts);
         }
         None if object.deadlines().next().is_none() => return Generation(0),
         None => {}
@@ -133,7 +133,7 @@ pub(super) fn generation_for_addition(out: &mut Mutations, facts: &Facts, named:
     match named.filter(|generation| !object.rows.contains_key(&Path::deadline(*generation))) {
         Some(generation) if !facts.fresh => rejoin_generation(out, facts, generation),
         Some(generation) => start_generation(out, object, generation),
-        None => start_any_generation(out, object),
+        None => start_any_generation(out, facts),
     }
 }
 
@@ -174,8 +174,10 @@ pub fn basis(facts: &Facts, delta: &Delta) -> Basis {
 
 /// Starts a new generation. A repeated attempt takes the one that its operation names, so that an `EXPIRE` which has read only
 /// an earlier attempt can cover it. That `EXPIRE` may already have run, so the row gets one of the earliest timestamps.
-fn start_any_generation(out: &mut Mutations, object: &Object) -> Generation {
-    let Some(generation) = out.repeats_in.filter(|generation| object.expiry(*generation).is_none()) else {
+fn start_any_generation(out: &mut Mutations, &Facts { object, wall_ms, .. }: &Facts) -> Generation {
+    let is_free =
+        |named: &Generation| object.expiry(*named).is_none() && unexpired(object, wall_ms) < NAMED_GENERATIONS_MAX;
+    let Some(generation) = out.repeats_in.filter(is_free) else {
         return start_generation(out, object, out.new_generation());
     };
     let dot = out.mint.dot();
@@ -236,11 +238,14 @@ pub(super) fn set_deadline(
             generations.extend(unseen);
         }
         // An empty generation keeps its earlier expiry. If every new TTL extended it, its row would never be collected.
+        // That of a repeated attempt may only look empty, because the other side of a network partition writes to it.
         if !facts.is_short {
             let stands = |generation| object.visible_entries(wall_ms).any(|entry| entry.life == generation);
             let is_sooner = |ends_ms| at_ms.is_some_and(|at_ms| at_ms < ends_ms);
             generations.retain(|generation| {
-                stands(*generation) || object.deadline_of(*generation, None).is_none_or(is_sooner)
+                stands(*generation)
+                    || generation.is_of_attempt()
+                    || object.deadline_of(*generation, None).is_none_or(is_sooner)
             });
         }
         for generation in generations {

@@ -12,14 +12,13 @@ use std::collections::{BTreeSet, VecDeque};
 use super::Retries;
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::id::{Dot, Incarnation, NodeId};
-use crate::data::mutation::{Delta, Effect, Mutation};
+use crate::data::mutation::{Delta, ENTRY_BYTES_MIN, Effect, Mutation};
 use crate::data::object::Object;
 use crate::data::path::{Component, Path};
 use crate::data::provenance::{EntryTag, OperationTag, Written};
 use crate::data::row::Put;
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::request::InFlightRequest;
-use crate::node::coordinator::write::build::is_too_large;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::gc::agreed;
 use crate::node::types::needs::Handling;
@@ -93,27 +92,27 @@ impl Retries {
     ) -> Result<(), StoreError> {
         let sets_expiry = matches!(running.needs.handling, Handling::SetsExpiry { .. });
         // A write that replaces an entry gets no marker, because a repair could deliver the marker without the new entry.
-        let applies = (sets_expiry || !self.splits.0.is_empty() && delta.only_removes())
+        let applies = !self.splits.0.is_empty()
+            && (sets_expiry || delta.only_removes())
             && cx.view.has(Capability::EntryTags)
             && cx.replica.incarnation != Incarnation::SERIAL
             && cx.options.planted != InjectedBug::AttemptsAllKept;
         let Some(last) = delta.mutations.last().map(|mutation| mutation.dot).filter(|_| applies) else { return Ok(()) };
         // Without fallback nodes, two majorities intersect.
-        let may_miss = !self.splits.0.is_empty()
-            && (cx.view.stand_ins(running.partition).next().is_some() || !running.writes_to_majority(cx));
-        let watermark = if may_miss { Some(agreed(cx.overlay, running.partition)?) } else { None };
-        let doubt = |entry| self.splits.doubt(entry, watermark?).filter(|_| !object.is_superseded(entry));
+        let may_miss = cx.view.stand_ins(running.partition).next().is_some() || !running.writes_to_majority(cx);
+        // The further rows must not make a large removal exceed its limit of half a message.
+        if !may_miss || delta.bytes() + REMOVAL_MARKERS_MAX * ENTRY_BYTES_MIN > cx.options.message_bytes_max / 4 {
+            return Ok(());
+        }
+        let watermark = agreed(cx.overlay, running.partition)?;
+        let doubt = |entry| self.splits.doubt(entry, watermark).filter(|_| !object.is_superseded(entry));
         let rows = match sets_expiry {
             true => expiry_rows(delta, object, cx.now.wall_ms, doubt),
             false => removal_markers(delta, object, last.incarnation, doubt),
         };
-        let planned = delta.mutations.len();
         for ((path, put), counter) in rows.into_iter().zip(last.counter + 1..) {
             let effect = Effect { path, removes: Vec::new(), put: Some(put) };
             delta.mutations.push(Mutation { dot: Dot { counter, ..last }, effects: vec![effect] });
-        }
-        if delta.mutations.len() > planned && !sets_expiry && is_too_large(delta, cx.options.message_bytes_max) {
-            delta.mutations.truncate(planned);
         }
         Ok(())
     }
@@ -130,7 +129,8 @@ pub(in crate::node::coordinator) fn tag_entries(cx: &RequestContext, delta: &mut
     }
 }
 
-/// Returns the removal markers for the entries that `delta` removes, and whose operation is in `doubt`.
+/// Returns the removal markers for the entries whose operation is in `doubt`, among those that the last removal in `delta`
+/// takes. That mutation makes a replica update its indexes of these rows, so the markers need no scan of the key.
 ///
 /// The markers cover an attempt that has replaced the same entries, or none. Any other attempt also stands for a write that
 /// this removal has not read, and so must stay.
@@ -141,7 +141,7 @@ fn removal_markers(
     doubt: impl Fn(Written) -> Option<OperationTag>,
 ) -> Vec<(Path, Put)> {
     let mut tags = Vec::new();
-    for effect in delta.mutations.iter().flat_map(|mutation| &mutation.effects).filter(|it| it.put.is_none()) {
+    for effect in delta.mutations.iter().rfind(|mutation| mutation.is_removal()).iter().flat_map(|it| &it.effects) {
         let Some(row) = object.rows.get(&effect.path) else { continue };
         for entry in row.entries(&effect.path).filter(|entry| effect.removes.contains(&entry.dot)) {
             let Some(operation) = doubt(entry) else { continue };
@@ -158,33 +158,23 @@ fn removal_markers(
     BTreeSet::from_iter(tags).into_iter().map(|tag| (tag.marker(), put.clone())).collect()
 }
 
-/// Returns the rows that repeat the change of the TTL in `delta` for the generations that other attempts may have started.
-///
-/// Only an operation in `doubt` gets a new row. An existing one always follows, although its generation looks empty: otherwise
-/// a `PERSIST` would leave the other attempt to expire.
+/// Returns the rows that give the TTL in `delta` to the generations that other attempts of the operations in `doubt` may have
+/// started. Later changes of the TTL find those rows, and update them.
 fn expiry_rows(
     delta: &Delta,
     object: &Object,
     wall_ms: u64,
     doubt: impl Fn(Written) -> Option<OperationTag>,
 ) -> Vec<(Path, Put)> {
-    let effects = || delta.mutations.iter().flat_map(|mutation| &mutation.effects);
-    let Some(put @ Put::Deadline { at_ms, .. }) = effects().find_map(|effect| effect.put.as_ref()) else {
-        return Vec::new();
-    };
+    let puts = delta.mutations.iter().flat_map(|mutation| &mutation.effects).find_map(|effect| effect.put.as_ref());
+    let Some(put @ Put::Deadline { at_ms: Some(_), .. }) = puts else { return Vec::new() };
+    let entries = object.rows.iter().flat_map(|(path, row)| row.entries(path));
+    let named =
+        entries.filter(|entry| object.shows(*entry, None, wall_ms)).filter_map(doubt).map(OperationTag::generation);
+    let missing =
+        BTreeSet::from_iter(named.filter(|generation| object.expiry(*generation).is_none()).map(Path::deadline));
+    let is_planned = |path: &Path| delta.mutations.iter().flat_map(|it| &it.effects).any(|it| it.path == *path);
     let unexpired = object.deadlines().filter(|(generation, _)| object.is_alive(*generation, None, wall_ms)).count();
-    let mut room = if at_ms.is_some() { GENERATIONS_MAX.saturating_sub(unexpired) } else { 0 };
-    let mut generations = BTreeSet::new();
-    for entry in object.rows.iter().flat_map(|(path, row)| row.entries(path)) {
-        let Some(generation) = entry.provenance.and_then(|it| it.operation).map(OperationTag::generation) else {
-            continue;
-        };
-        if object.expiry(generation).is_some() {
-            generations.extend(object.is_alive(generation, None, wall_ms).then_some(generation));
-        } else if room > 0 && doubt(entry).is_some() && object.shows(entry, None, wall_ms) {
-            room -= usize::from(generations.insert(generation));
-        }
-    }
-    let paths = generations.into_iter().map(Path::deadline);
-    paths.filter(|path| effects().all(|effect| effect.path != *path)).map(|path| (path, put.clone())).collect()
+    let room = GENERATIONS_MAX.saturating_sub(unexpired);
+    missing.into_iter().filter(|path| !is_planned(path)).take(room).map(|path| (path, put.clone())).collect()
 }
