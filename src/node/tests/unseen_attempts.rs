@@ -4,7 +4,10 @@ use bytes::Bytes;
 
 use super::Cluster;
 use crate::data::consistency::Consistency;
+use crate::data::id::{Dot, Incarnation, OpId};
 use crate::data::op::{DeadlineCondition, Op, Reply, Request};
+use crate::data::path::{Component, Path};
+use crate::data::provenance::{EntryTag, OperationTag};
 use crate::data::sorted::{Range, ScoreRule, SortedOp};
 use crate::data::terms::Terms;
 use crate::wire::carriers::op::quick_length;
@@ -167,4 +170,17 @@ fn a_removal_writes_no_marker_beside_one_dead_member_or_long_after_a_split_began
         assert_eq!(cluster.run(1, "k", Op::SetRemove { members: names(&["a"]) }), Reply::Integer(1));
         assert_eq!(cluster.key_rows(0), 0, "{down:?}");
     }
+}
+
+/// The names are hashes that all nodes must derive alike, and no sample store holds them.
+#[test]
+fn the_names_of_an_attempt_keep_the_encodings_of_format_12() {
+    let (operation, dot) = (OperationTag::of(OpId([7; 16])), Dot { incarnation: Incarnation(5), counter: 2 });
+    let tag = EntryTag::of(operation, &Path::new(Component::Member, "a"), &[dot]).unwrap();
+    let stored = tag.to_dot();
+    assert_eq!(
+        (operation.generation().0, stored.incarnation.0, stored.counter),
+        (0xa77f_e6ed_c7b3_2115, 0x9144_dc8f_7d18, 0x80_0800_0000_0000)
+    );
+    assert_eq!(tag.marker(), Path::new(Component::Deadline, stored.incarnation.0.to_be_bytes()[2..].to_vec()));
 }
