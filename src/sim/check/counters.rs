@@ -98,7 +98,7 @@ fn resets(world: &World, objects: &Objects) -> Result<(), String> {
             _ => {}
         }
     }
-    let (replicas, writes) = (usize::from(world.plan.replicas), entries::writes(world));
+    let writes = entries::writes(world);
     let evidence = Evidence { look: Look::last(world), writes: &writes };
     for ((key, field), Counted { adds, resets }) in counted {
         let mut bounds = Bounds::default();
@@ -108,7 +108,7 @@ fn resets(world: &World, objects: &Objects) -> Result<(), String> {
                     && !world.exempts(
                         Exemption::WeakReset,
                         reset,
-                        *reset.op() != Op::Delete && add.owner_acks() + reset.owner_acks() <= replicas,
+                        *reset.op() != Op::Delete && !super::intersect(world, add, reset),
                     )
             };
             let copies = Vec::from_iter(Entry::all_of(world, add).into_iter().flat_map(|entry| entry.copies));

@@ -259,12 +259,26 @@ fn doubted(world: &World, read: &Call) -> u32 {
 pub fn meets(world: &World, read: &Call, call: &Call) -> bool {
     call.end == End::Acked
         && call.ended_us < read.begun_us
-        && call.owner_acks() + read.owner_acks() > usize::from(world.plan.replicas)
+        && intersect(world, call, read)
         && attempts::is_stored(world, call)
         && (!world.ghost.forgot_between(call.begun_us, read.ended_us)
             || survives_one_loss(world, read, call)
             || has_intact_copy(world, call, read.ended_us)
             || !has_lost_copy(world, call, read.ended_us))
+}
+
+/// Returns true if the receipts of two calls have an owner in common.
+fn intersect(world: &World, one: &Call, other: &Call) -> bool {
+    counted(world, one, one.owner_acks()) + counted(world, other, other.owner_acks()) > usize::from(world.plan.replicas)
+}
+
+/// Returns how many of the `owners` that have answered `call` count toward R + W > N. An absent member may serve the key by an
+/// earlier layout, so only majorities intersect meanwhile. That applies only if the receipt says so, by being degraded.
+fn counted(world: &World, call: &Call, owners: usize) -> usize {
+    let has_absent_holder = |view: &View| view.absent_holders(world.partition_of(&call.request.key)).next().is_some();
+    let misses_holder = call.receipt.as_ref().is_some_and(Receipt::is_degraded)
+        && any_view_between(world, call.begun_us, call.ended_us, has_absent_holder);
+    if misses_holder { owners.min(usize::from(world.plan.replicas) / 2 + 1) } else { owners }
 }
 
 /// Returns the number of owners in the receipt of `write` that are intact throughout `span`.
@@ -324,7 +338,8 @@ pub fn must_have_seen(world: &World, remove: &Call, add: &Call) -> bool {
         let mut removals = ledger.changes_of(add.op_id()).flat_map(|change| ledger.removals_of(change.dot));
         removals.any(|removal| world.ghost.is_dot_lost(removal.dot))
     };
-    add.owner_acks() + owners_read(world, remove.request.consistency, receipt) > usize::from(world.plan.replicas)
+    let read = counted(world, remove, owners_read(world, remove.request.consistency, receipt));
+    counted(world, add, add.owner_acks()) + read > usize::from(world.plan.replicas)
         && attempts::has_one_effect(world, add)
         && !is_lost(world, remove)
         && !has_lost_copy(world, add, remove.ended_us)

@@ -201,7 +201,7 @@ pub(super) fn overwrites(world: &World, later: &Call, earlier: &Call) -> bool {
         && earlier.end == End::Acked
         && earlier.ended_us < later.begun_us
         && wrote()
-        && earlier.owner_acks() + later.owner_acks() > usize::from(world.plan.replicas)
+        && super::intersect(world, earlier, later)
         && !took_another()
         && is_ordered(world, later)
         && is_ordered(world, earlier)
