@@ -17,7 +17,7 @@ use crate::data::id::Partition;
 use crate::data::path::{Component, split_row_key};
 use crate::node::replica::Overlay;
 use crate::node::replica::keys::upper_bound;
-use crate::storage::{Space, StoreError};
+use crate::storage::{Extent, Space, StoreError};
 
 /// The number of low bits of an index entry that flag row kinds, one bit per kind. The high bits are the bucket number.
 const KIND_BITS: u32 = Component::ALL.len() as u32;
@@ -146,6 +146,8 @@ impl KindIndex {
 
     /// Indexes the next few buckets of a key's partition, after the index could not answer a lookup of that key. Does
     /// nothing once the whole index or the partition's part is three quarters full, to leave capacity for writes.
+    ///
+    /// No request needs these rows, so none waits for the disk on their account. The rehearsal of a later one loads them.
     pub fn extend(&mut self, overlay: &Overlay, prefix: &[u8]) -> Result<(), StoreError> {
         if self.entries >= self.entries_max / 4 * 3 {
             return Ok(());
@@ -165,6 +167,10 @@ impl KindIndex {
         }
         let (start, first) = (partition.0.to_be_bytes(), buckets.covered);
         let from = [&start[..], &(first << KIND_BITS).to_be_bytes()].concat();
+        let rest = Extent::range(Space::Rows, from.clone(), upper_bound(&start), usize::MAX);
+        if !overlay.store().is_cached(&Extent { bytes_max: STEP_BYTES, ..rest }) {
+            return Ok(());
+        }
         let (mut found, mut bytes, mut end) = (Vec::new(), 0, BUCKETS);
         overlay.scan(Space::Rows, &from, &upper_bound(&start), &mut |at, value| {
             let (_, bucket) = locate(at);
