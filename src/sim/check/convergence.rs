@@ -134,7 +134,9 @@ pub fn idle(world: &World) -> Result<(), String> {
     const FENCED: &str = "members_fenced_total";
     let fences = |shard: &Shard| shard.status().stats.get(FENCED) > 0;
     let fenced = || world.coverage.contains_key(FENCED) || world.nodes.iter().flat_map(Node::shards).any(fences);
-    let may_lack = LOSING.iter().any(suffered) || fenced() || world.changes_layout();
+    // A repair empties a damaged partition, and the copy that replaces it has no log.
+    let is_repaired = world.coverage.get("sim_partitions_repaired").is_some_and(|count| *count > 0);
+    let may_lack = LOSING.iter().any(suffered) || fenced() || is_repaired || world.changes_layout();
     for (at, node) in world.nodes.iter().enumerate().filter(|(at, _)| !world.is_gone(*at)) {
         if !node.is_running() {
             return Err(format!("node {at} is down"));
