@@ -48,7 +48,7 @@ pub struct SimArgs {
     /// lost_sources, retries, absences, stalls, resets, deadlines, limiters, partitions, lost_copies,
     /// sorted_sets, sorted_set_moves, units, unit_moves, backups, outages, refills, moves, lost_records, serial,
     /// serial_moves, staleness, sessions, session_moves, turns, lists, list_moves, fallbacks, tail, streams,
-    /// stream_moves, feed, whole_units, lone_clients, heals or bandwidth
+    /// stream_moves, feed, whole_units, lone_clients, heals, bandwidth or absent_members
     #[arg(long, value_name = "FAMILY", default_value = "usual", value_parser = aim)]
     pub aim: Aim,
     /// Inject a known bug into the nodes to check that the simulator detects it; an unknown name lists all bugs
