@@ -174,6 +174,12 @@ impl AntiEntropy {
         self.unresponsive.insert(peer);
     }
 
+    /// Cancels the log pulls from a peer that has stopped answering, because each holds a slot and keeps its partition from
+    /// other peers. A full sync continues, since it would have to start from the beginning.
+    pub(crate) fn abandon_log_pulls(&mut self, peer: NodeId) {
+        self.pulls.retain(|_, pull| pull.from != peer || pull.is_full_sync);
+    }
+
     /// Starts an anti-entropy round: abandons pulls that timed out and, every `REFRESH_ROUNDS` rounds, schedules the
     /// causal contexts of all partitions to be reported again.
     pub fn begin_round(&mut self, now_us: u64) {

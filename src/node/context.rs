@@ -2,6 +2,7 @@
 
 use super::effects::Effects;
 use super::fence::Fences;
+use super::health::Health;
 use super::hints::Hints;
 use super::io::{ShardOptions, Stats};
 use super::replica::{Overlay, Replica};
@@ -24,6 +25,7 @@ pub(super) struct ShardContext<'a, 'b> {
     pub hints: &'a mut Hints,
     pub fences: &'a mut Fences,
     pub serial: &'a Serial,
+    pub health: &'a Health,
     /// False while this node's disk is nearly full.
     pub has_room: bool,
     pub tickets: &'a mut Tickets,

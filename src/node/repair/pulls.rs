@@ -96,6 +96,12 @@ impl Repair {
         self.pull_next(cx)
     }
 
+    /// Lets the queued pulls take the place of those that await a peer which has just become unresponsive.
+    pub fn handle_unresponsive(&mut self, cx: &mut ShardContext, peer: NodeId) -> Result<(), StoreError> {
+        self.anti_entropy.abandon_log_pulls(peer);
+        self.pull_next(cx)
+    }
+
     /// Sends queued log pulls until the concurrency limit is reached.
     pub fn pull_next(&mut self, cx: &mut ShardContext) -> Result<(), StoreError> {
         while let Some((partition, from)) = self.anti_entropy.next_pull(cx.now.mono_us) {
@@ -103,8 +109,8 @@ impl Repair {
             // Skip the pull if the missing dots have arrived meanwhile. Do pull if the peer's report is withdrawn: two
             // owners whose rounds coincide could otherwise withdraw each other's reports in every round and never pull.
             let lacking = self.anti_entropy.seen_by(from, partition).map(|theirs| have.lacks(theirs));
-            let is_useless =
-                lacking == Some(0) || !cx.view.is_up(from) || self.snapshots.is_expected(cx.replica, partition);
+            let responds = cx.view.is_up(from) && !cx.health.is_unresponsive(from);
+            let is_useless = lacking == Some(0) || !responds || self.snapshots.is_expected(cx.replica, partition);
             if is_useless || lacking >= Some(SNAPSHOT_DOTS_MIN) && self.expect_snapshot(cx, from, partition) {
                 self.anti_entropy.end_pull(partition);
                 continue;

@@ -93,6 +93,8 @@ impl Shard {
         self.stats.add("peers_unresponsive_total", 1);
         self.wake_scans(now, node);
         self.serial.handle_unresponsive(node, now.mono_us);
+        let (background, cx) = &mut self.split_background(now, overlay, out);
+        background.repair.handle_unresponsive(cx, node)?;
         let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
         coordinator.stop_awaiting(&mut cx, node)
     }

@@ -589,6 +589,7 @@ impl Shard {
                 hints,
                 fences,
                 serial,
+                health: &self.coordinator.peers,
                 has_room: self.has_room,
                 tickets,
                 overlay,

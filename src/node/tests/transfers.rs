@@ -1,6 +1,7 @@
-//! A transfer is not repeated while its link works off a backlog.
+//! A transfer is not repeated while its link works off a backlog, and a pull does not wait for a silent peer.
 
 use super::{Cluster, Envelope, Event, put};
+use crate::data::consistency::{Consistency, Level};
 use crate::node::event::News;
 use crate::wire::message::{Body, Role};
 
@@ -32,6 +33,23 @@ fn a_log_page_is_sent_again_only_on_an_idle_link() {
     let is_page = |envelope: &Envelope| matches!(envelope.body(), Some(Body::PullReply { .. }));
     let [busy, idle] = [true, false].map(|is_busy| repetitions(with_missed_write(3), is_page, is_busy));
     assert!(busy == 0 && idle > 2, "{busy}, {idle}");
+}
+
+#[test]
+fn a_pull_from_a_silent_peer_gives_way_to_another_before_its_timeout() {
+    let mut cluster = with_missed_write(3);
+    cluster.holds = |envelope| matches!(envelope.body(), Some(Body::PullReply { .. }));
+    cluster.isolate(None);
+    let source = cluster.in_flight[0].from;
+    cluster.holds = |_| false;
+    cluster.cut = [(source, 2), (2, source)].into();
+    cluster.tick(100);
+    assert_eq!(cluster.count("exchange_rows_taken_total"), 0);
+    // This request makes the node notice the silence.
+    let request = cluster.request("other", put("v"), Consistency { write: Level::All, ..Consistency::default() });
+    cluster.post(2, request, false);
+    cluster.pass_ms(1_000);
+    assert!(cluster.count("exchange_rows_taken_total") > 0, "the third owner has sent the missed write");
 }
 
 #[test]
