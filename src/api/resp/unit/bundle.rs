@@ -176,7 +176,8 @@ impl Runner {
     }
 
     /// Returns true if all commands that use keys are single requests that may share a bundle, and a repetition of that bundle on the
-    /// `dispensable` keys would not stop halfway.
+    /// `dispensable` keys would neither stop halfway nor change the order of the writes to a key. A write that changes nothing leaves
+    /// no trace, so its repetition would follow the later writes: `HDEL k f` would remove what `HSET k f v` has stored.
     pub(super) fn is_one_bundle(&self, remaining: &Remaining, dispensable: &[Key]) -> bool {
         let count = remaining.steps.iter().rposition(|(_, step)| !step.is_keyless()).map_or(0, |last| last + 1);
         let steps = remaining.steps.iter().take(count);
@@ -184,8 +185,11 @@ impl Runner {
             return false;
         };
         requests.iter().enumerate().all(|(index, &(key, op))| {
-            let is_repeatable = || op.is_read() || Decoded::new(op).operation(op).rerun() != Rerun::Irreversible;
-            !hides_read(requests[..index].iter().copied(), (key, op), dispensable)
+            let (earlier, later) = (&requests[..index], &requests[index + 1..]);
+            let is_last_write = || later.iter().all(|(other, op)| *other != key || op.is_read());
+            let is_repeatable =
+                || op.is_read() || is_last_write() && Decoded::new(op).operation(op).rerun() != Rerun::Irreversible;
+            !hides_read(earlier.iter().copied(), (key, op), dispensable)
                 && (dispensable.binary_search(key).is_err() || is_repeatable())
         })
     }

@@ -97,6 +97,23 @@ fn a_transaction_is_answered_or_absent_if_its_owner_dies() {
 }
 
 #[test]
+fn a_write_that_changed_nothing_does_not_follow_a_later_one_if_the_owner_dies() {
+    let cases = [
+        ("HDEL @h new\nHSET @h new v", "HEXISTS @h new", ":1\r\n"),
+        ("PERSIST @t\nEXPIRE @t 1000", "PERSIST @t", ":1\r\n"),
+        ("EXPIRE @new 1000\nSADD @new a", "TTL @new", ":-1\r\n"),
+    ];
+    for (middle, check, state) in cases {
+        let mut cluster = Cluster::start();
+        let [healthy, tag] = ["healthy", "failed"].map(|name| filled(&mut cluster, name));
+        let expected = send(&mut cluster, 0, &transaction(&healthy, middle));
+        let output = cluster.exchange_while_owner_dies(&tag, &transaction(&tag, middle), true);
+        assert_eq!(output, expected, "{middle}");
+        assert_eq!(cluster.exchange_slowly(&lines(&tag, check)), state, "{middle}");
+    }
+}
+
+#[test]
 fn a_unit_is_absent_if_its_owner_cannot_hear_the_others() {
     let script = "EVAL redis.call('SET',KEYS[1],1);return(redis.call('INCR',KEYS[2])) 2 @before @after";
     for unit in ["MULTI\nSET @before 1\nINCR @after\nEXEC", "MULTI\nSET @before 1\nSET @after 1\nEXEC", script] {
