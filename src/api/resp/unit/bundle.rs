@@ -270,6 +270,12 @@ impl Runner {
         first.is_some_and(|owner| owner != self.backend.me())
     }
 
+    /// Returns true if a transaction probes the owner of `key` before it sends its requests or its list of commands. At a local quorum
+    /// the coordinator decides instead, because an owner in another zone gets no probe.
+    pub(super) fn transaction_probes(&self, key: &Key, terms: RequestOptions) -> bool {
+        !terms.consistency.stays_in_zone() && self.is_remote(key)
+    }
+
     /// Runs a whole transaction as one bundle, without locks. Returns false if it has changed nothing. A failed command on one of
     /// the `dispensable` keys is repeated.
     pub(super) async fn run_whole(&mut self, remaining: &mut Remaining, dispensable: &[Key]) -> bool {
@@ -280,11 +286,7 @@ impl Runner {
                 break;
             }
             let bundle_terms @ BundleTerms { options: terms, .. } = self.next_terms(remaining);
-            // At a local quorum the coordinator decides, because an owner in another zone gets no probe.
-            if matches!(turn, Turn::Free { probe: None })
-                && !terms.consistency.stays_in_zone()
-                && self.is_remote(&commands[0].key)
-            {
+            if matches!(turn, Turn::Free { probe: None }) && self.transaction_probes(&commands[0].key, terms) {
                 next = Box::pin(self.probe(&commands[0].key, terms)).await;
                 continue;
             }

@@ -119,8 +119,13 @@ impl Runner {
             session: None,
         };
         let (began_us, key) = (mono_us(), &invocation.declared[0]);
-        // A command such as `BLMOVE` must get past an owner that has only just failed.
-        if origin != Origin::Eval && turn == (Turn::Free { probe: None }) && self.is_remote(key) {
+        let probes = match origin {
+            Origin::Eval => false,
+            Origin::Transaction => self.transaction_probes(key, terms),
+            // A command such as `BLMOVE` must get past an owner that has only just failed.
+            Origin::Command | Origin::Unit => self.is_remote(key),
+        };
+        if probes && turn == (Turn::Free { probe: None }) {
             turn = Box::pin(self.probe(key, terms)).await.ok_or(Decline::NotNow)?;
         }
         loop {

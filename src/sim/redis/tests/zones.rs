@@ -46,6 +46,7 @@ fn a_unit_takes_the_round_trips_that_the_manual_states() {
         (multi(format!("INCR {far}\nLPOP key{{{near}}}")), 1, "*2\r\n:7\r\n$-1\r\n"),
         (encode(&format!("LPOP {queue}")), 1, "$1\r\na\r\n"),
         (multi(format!("LPOP {queue}")), 1, "*1\r\n$1\r\nb\r\n"),
+        (multi(format!("GET {far}\nSET {far} 0")), 1, "*2\r\n$1\r\n7\r\n+OK\r\n"),
     ] {
         let mut connection = cluster.submit(0, &input);
         cluster.rest(trips * ROUND_TRIP_US + ROUND_TRIP_US / 2);
