@@ -4,6 +4,7 @@
 //! transaction in one slot that does so travels as a list of commands (`one_step`), whose reply the owner stores.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use super::order::{Order, has_policy};
 use super::route::Routed;
@@ -63,6 +64,8 @@ pub(super) struct Remaining {
     pub published: Vec<(usize, pubsub::request::Sent, RequestOptions)>,
     /// Set if the transaction is queued at its keys, and gets each with its first bundle there.
     pub stamp: Option<u64>,
+    /// The indexes of the first and the last command that use keys.
+    keyed: Option<(usize, usize)>,
     /// The commands with a lower index are sent one by one.
     bundled_from: usize,
     /// The most commands in the next bundle. Each bundle that exceeds its owner's limits halves the number.
@@ -71,7 +74,9 @@ pub(super) struct Remaining {
 
 impl Remaining {
     pub fn new(steps: Vec<(usize, ReadyCommand)>) -> Self {
+        let keyed = || steps.iter().filter(|(_, step)| !step.is_keyless()).map(|(at, _)| *at);
         Self {
+            keyed: keyed().next().zip(keyed().next_back()),
             steps: steps.into(),
             answers: VecDeque::new(),
             published: Vec::new(),
@@ -184,13 +189,15 @@ impl Runner {
         let Some(requests) = steps.map(|(_, step)| self.bundled(step)).collect::<Option<Vec<_>>>() else {
             return false;
         };
+        let is_dispensable = |key: &Key| dispensable.binary_search(key).is_ok();
         requests.iter().enumerate().all(|(index, &(key, op))| {
             let (earlier, later) = (&requests[..index], &requests[index + 1..]);
-            let is_last_write = || later.iter().all(|(other, op)| *other != key || op.is_read());
-            let is_repeatable =
-                || op.is_read() || is_last_write() && Decoded::new(op).operation(op).rerun() != Rerun::Irreversible;
+            let is_repeatable = || {
+                Decoded::new(op).operation(op).rerun() != Rerun::Irreversible
+                    && later.iter().all(|&(other, op)| op.is_read() || other != key && is_dispensable(other))
+            };
             !hides_read(earlier.iter().copied(), (key, op), dispensable)
-                && (dispensable.binary_search(key).is_err() || is_repeatable())
+                && (op.is_read() || !is_dispensable(key) || is_repeatable())
         })
     }
 
@@ -384,6 +391,14 @@ impl Runner {
         sent_us: u64,
     ) {
         let numbers = Vec::from_iter(remaining.steps.iter().take(commands.len()).map(|(at, _)| *at));
+        // A bundle that holds the whole transaction is whole or absent, and a repetition must not change that.
+        let is_whole = remaining.keyed == numbers.first().copied().zip(numbers.last().copied());
+        if is_whole
+            && self.locks.as_ref().is_some_and(|locks| !self.is_one_bundle(remaining, &locks.route.dispensable))
+            && let Some(locks) = &mut self.locks
+        {
+            locks.route.dispensable = Arc::default();
+        }
         let commands = commands.into_iter().zip(numbers).collect();
         for (response, is_write) in self.settle(commands, self.next_terms(remaining), sent, sent_us).await {
             let Some((

@@ -114,6 +114,27 @@ fn a_write_that_changed_nothing_does_not_follow_a_later_one_if_the_owner_dies() 
 }
 
 #[test]
+fn no_repetition_leaves_a_part_of_a_transaction() {
+    // A command with options of its own rules a list of commands out, and no write to a watched key is repeated.
+    let own_options = "TW.WITH WRITE quorum -- INCR @before";
+    let cases = [
+        format!("MULTI\n{own_options}\nHDEL @h new\nHSET @h new v\nEXEC"),
+        format!("MULTI\nPING\n{own_options}\nHDEL @h new\nHSET @h new v\nEXEC"),
+        format!("WATCH @h\nMULTI\n{own_options}\nHSET @h new v\nEXEC"),
+        "WATCH @h\nMULTI\nINCR @before\nHSET @h new v\nEXEC".to_owned(),
+    ];
+    for input in cases {
+        for writes_arrive in [true, false] {
+            let mut cluster = Cluster::start();
+            let tag = filled(&mut cluster, "failed");
+            let output = cluster.exchange_while_owner_dies(&tag, &lines(&tag, &input), writes_arrive);
+            let state = cluster.exchange_slowly(&lines(&tag, "EXISTS @before\nHEXISTS @h new"));
+            assert_eq!(state, if writes_arrive { ":1\r\n:1\r\n" } else { ":0\r\n:0\r\n" }, "{input}: {output}");
+        }
+    }
+}
+
+#[test]
 fn a_unit_is_absent_if_its_owner_cannot_hear_the_others() {
     let script = "EVAL redis.call('SET',KEYS[1],1);return(redis.call('INCR',KEYS[2])) 2 @before @after";
     for unit in ["MULTI\nSET @before 1\nINCR @after\nEXEC", "MULTI\nSET @before 1\nSET @after 1\nEXEC", script] {
