@@ -273,12 +273,13 @@ fn intersect(world: &World, one: &Call, other: &Call) -> bool {
 }
 
 /// Returns how many of the `owners` that have answered `call` count toward R + W > N. An absent member may serve the key by an
-/// earlier layout, so only majorities intersect meanwhile. That applies only if the receipt says so, by being degraded.
+/// earlier layout, so only majorities intersect meanwhile. That does not apply if the receipt claims to have met a higher level.
 fn counted(world: &World, call: &Call, owners: usize) -> usize {
     let has_absent_holder = |view: &View| view.absent_holders(world.partition_of(&call.request.key)).next().is_some();
-    let misses_holder = call.receipt.as_ref().is_some_and(Receipt::is_degraded)
+    let majority = usize::from(world.plan.replicas) / 2 + 1;
+    let misses_holder = call.receipt.as_ref().is_some_and(|it| it.is_degraded() || usize::from(it.needed) <= majority)
         && any_view_between(world, call.begun_us, call.ended_us, has_absent_holder);
-    if misses_holder { owners.min(usize::from(world.plan.replicas) / 2 + 1) } else { owners }
+    if misses_holder { owners.min(majority) } else { owners }
 }
 
 /// Returns the number of owners in the receipt of `write` that are intact throughout `span`.
