@@ -181,8 +181,9 @@ impl Runner {
     }
 
     /// Returns true if all commands that use keys are single requests that may share a bundle, and a repetition of that bundle on the
-    /// `dispensable` keys would neither stop halfway nor change the order of the writes to a key. A write that changes nothing leaves
-    /// no trace, so its repetition would follow the later writes: `HDEL k f` would remove what `HSET k f v` has stored.
+    /// `dispensable` keys would neither stop halfway nor change the order of the writes to a key. A write that changes nothing stores
+    /// no operation ID, so a repetition runs it again, after the later writes. For example, a repeated `HDEL k f` of an absent field
+    /// would remove the value that the next command, `HSET k f v`, has stored.
     pub(super) fn is_one_bundle(&self, remaining: &Remaining, dispensable: &[Key]) -> bool {
         let count = remaining.steps.iter().rposition(|(_, step)| !step.is_keyless()).map_or(0, |last| last + 1);
         let steps = remaining.steps.iter().take(count);
