@@ -43,12 +43,11 @@ setup-apps-go:
 
 # Maven only downloads the libraries. Some of them refer to optional ones, about which javac must not warn.
 setup-apps-java:
-	@missing=""; command -v javac >/dev/null || missing=" default-jdk-headless"; \
-	command -v mvn >/dev/null || missing="$$missing maven"; $(call install,$$missing)
+	@command -v javac >/dev/null && command -v mvn >/dev/null || { echo "install JDK 25 and Maven 3.10, then try again"; exit 1; }
 	@[ $(CLIENTS_JAVA)/installed -nt tests/clients/java/pom.xml ] || { rm -rf $(CLIENTS_JAVA) \
 		&& mvn --batch-mode --quiet --file tests/clients/java dependency:copy-dependencies -DoutputDirectory=$(CLIENTS_JAVA)/lib \
 		&& touch $(CLIENTS_JAVA)/installed; }
-	javac -Xlint:all,-path,-classfile -Werror -parameters -proc:none -cp '$(CLIENTS_JAVA)/lib/*' -d $(CLIENTS_JAVA)/classes \
+	javac --release 25 -Xlint:all,-path,-classfile -Werror -parameters -proc:none -cp '$(CLIENTS_JAVA)/lib/*' -d $(CLIENTS_JAVA)/classes \
 		tests/clients/java/apps/*.java
 
 # Ruby, PHP, Go and Java are checked here and by their setup, so that `make lint` does not have to install them.

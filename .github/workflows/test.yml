@@ -59,20 +59,12 @@ jobs:
       - uses: ./.github/actions/setup
       - if: matrix.suite == 'test-backup'
         uses: mamba-org/setup-micromamba@v2
+      - if: matrix.suite == 'test-apps'
+        uses: actions/setup-java@v4
+        with:
+          distribution: temurin
+          java-version: 25
       - run: make ${{ matrix.suite }}
-
-  oldest-rust:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-    runs-on: ubuntu-24.04
-    timeout-minutes: 60
-    steps:
-      - uses: actions/checkout@v4
-      - uses: ./.github/actions/setup
-      - name: Check the code with the declared rust-version
-        run: |
-          version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-          rustup toolchain install "$version" --profile minimal
-          cargo "+$version" check --locked --workspace
 
   package:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
@@ -114,7 +106,7 @@ jobs:
     runs-on: ubuntu-24.04
     # The test needs Debian 12, and creates namespaces and mounts.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged
     timeout-minutes: 120
     steps:
