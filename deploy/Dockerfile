@@ -2,7 +2,7 @@
 # One Tidewater node as an image:   docker build -f deploy/Dockerfile -t tidewater .
 # Configure it with a file and TIDEWATER_* variables. The data directory is a volume. compose.yaml runs three nodes.
 
-FROM rust:1-bookworm AS build
+FROM rust:1.100-bookworm AS build
 # RocksDB is C++, which the base image can compile. Its bindings are generated with libclang.
 RUN apt-get update \
  && apt-get install -y --no-install-recommends clang libclang-dev \

@@ -369,7 +369,7 @@ async fn set_contains(client: &Client, args: &MembersArgs) -> Result<ExitCode, C
 }
 
 async fn hash_set(client: &Client, args: &HsetArgs) -> Result<ExitCode, CliError> {
-    let fields: Vec<_> = args.pairs.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
+    let fields: Vec<_> = args.pairs.as_chunks::<2>().0.iter().map(|pair| (pair[0].clone(), pair[1].clone())).collect();
     let distinct = fields.iter().map(|(field, _)| field).collect::<HashSet<_>>().len() as i64;
     let op = Op::HashSet { fields, absent_only: args.if_absent };
     let answer = ask(client, &args.request, &args.key, op).await?;

@@ -154,7 +154,7 @@ pub(crate) fn encode_block(block: &Block) -> Bytes {
 fn decode_block(bytes: &[u8]) -> Block {
     let block = Block::try_from(bytes).unwrap_or_else(|_| {
         let mut block = [0; BLOCK_REGISTERS];
-        bytes.chunks_exact(2).for_each(|pair| block[usize::from(pair[0])] = pair[1]);
+        bytes.as_chunks().0.iter().for_each(|&[index, rank]| block[usize::from(index)] = rank);
         block
     });
     block.map(|value| value.min(REGISTER_MAX))

@@ -36,7 +36,7 @@ impl CursorMemory {
     /// Admits a cursor if the others are below the limit, so that a cursor of any valid size can be served.
     fn charge(&self, cursor: &str) -> Result<CursorCharge<'_>, RequestError> {
         let bytes = cursor.len() * MEMORY_PER_CURSOR_BYTE;
-        match self.used.fetch_update(Relaxed, Relaxed, |used| (used < self.limit).then_some(used + bytes)) {
+        match self.used.try_update(Relaxed, Relaxed, |used| (used < self.limit).then_some(used + bytes)) {
             Ok(_) => Ok(CursorCharge { memory: self, bytes }),
             Err(_) => Err(RequestError::Overloaded("the memory for feed cursors is exhausted (setting memory)".into())),
         }

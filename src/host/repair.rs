@@ -200,7 +200,7 @@ async fn repair(
 /// Returns the next value of [`REPAIRS_KEY`], or fails if the store has been repaired too often.
 fn count_repair(store: &dyn Storage) -> Result<Vec<u8>, Obstacle> {
     let (stored, now_ms) = (store.get(Space::Meta, REPAIRS_KEY)?.unwrap_or_default(), clock::wall_ms());
-    let times = stored.chunks_exact(8).filter_map(|time| time.try_into().ok()).map(u64::from_be_bytes);
+    let times = stored.as_chunks().0.iter().copied().map(u64::from_be_bytes);
     let recent: Vec<u64> = times.filter(|at_ms| at_ms.abs_diff(now_ms) < REPAIRS_WINDOW_MS).collect();
     match recent.len() < REPAIRS_MAX {
         true => Ok(recent.into_iter().chain([now_ms]).flat_map(u64::to_be_bytes).collect()),

@@ -36,6 +36,7 @@ impl HttpPoster {
         timeout: Duration,
     ) -> Result<Self, String> {
         // reqwest needs a process-wide provider. The call fails only if one is installed already.
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut all = HeaderMap::new();
         for header in headers {

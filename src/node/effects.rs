@@ -143,7 +143,8 @@ impl Effects {
             {
                 let (part, shared) = (batch.join(), self.last_write(to, partition).and_then(Message::write_batch_mut));
                 let is_added = shared.is_some_and(|shared| shared.add_part(part));
-                self.sends.extend(Some(later.remove(at)).filter(|_| !is_added));
+                let removed = later.remove(at);
+                self.sends.extend((!is_added).then_some(removed));
             }
         }
         let mut parts: Vec<(NodeId, usize, Vec<Body>)> = Vec::new();

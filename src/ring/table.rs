@@ -173,8 +173,8 @@ fn distances(ids: &[NodeId], weights: &[u32], partitions: u16) -> Vec<u64> {
 
 /// Returns every token's position and member, in ring order.
 ///
-/// `hashring` sorts the tokens but does not expose their positions, so they are hashed again here. The ring is queried
-/// only once, because each query copies it. In `get_with_replicas`, "replicas" are tokens, not members, and the result
+/// `hashring` sorts the tokens but does not expose their positions, so they are hashed again here.
+/// In `get_with_replicas`, "replicas" are tokens, not members, and the result
 /// has one more token than requested.
 fn ring(ids: &[NodeId]) -> Vec<(u64, u16)> {
     let mut ring = HashRing::with_hasher(TokenPoints);

@@ -47,7 +47,7 @@ pub(crate) fn has_clock_leap(plan: &Plan) -> bool {
 
 /// Returns the policies that the plan's keys need.
 pub(crate) fn policies(plan: &Plan) -> impl Iterator<Item = Policy> {
-    let kinds = [b'P', b'U'].into_iter().filter(|kind| plan.kinds.contains(kind));
+    let kinds = (*b"PU").into_iter().filter(|kind| plan.kinds.contains(kind));
     kinds.map(|kind| Policy::new(Namespace::default(), vec![kind]))
 }
 

@@ -68,6 +68,7 @@ impl Supervised {
 async fn resp_tls(address: &str, dir: &Path) -> io::Result<TlsStream<TcpStream>> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(dir.join("ca.crt")).unwrap()).unwrap();
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
     let config = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -23,7 +23,7 @@ pub async fn finalized_cluster() -> (Cluster, Client) {
 fn trickle(client: &Client) -> JoinSet<()> {
     let (client, mut writer) = (client.clone(), JoinSet::new());
     writer.spawn(async move {
-        for number in 0_u64.. {
+        for number in 0..u64::MAX {
             drop(client.set(format!("trickle:{}", number % 500), number.to_string()).await);
             tokio::time::sleep(Duration::from_millis(5)).await;
         }

@@ -1,5 +1,5 @@
 name: Set up the build
-description: Installs Rust and builds RocksDB, or restores it from the cache.
+description: Installs Rust, Python and Node.js, and builds RocksDB, or restores it from the cache.
 
 runs:
   using: composite
@@ -7,8 +7,14 @@ runs:
     # The version is fixed, because each release of clippy adds lints and `make lint` denies warnings.
     - shell: bash
       run: |
-        rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt
-        rustup default 1.95
+        rustup toolchain install 1.100 --profile minimal --component clippy,rustfmt
+        rustup default 1.100
+    - uses: actions/setup-python@v5
+      with:
+        python-version-file: .python-version
+    - uses: actions/setup-node@v4
+      with:
+        node-version: 26
     # The build script names the library after its inputs, so it ignores an outdated one.
     - uses: actions/cache@v4
       with:

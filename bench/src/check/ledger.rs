@@ -81,7 +81,7 @@ impl Ledger {
     /// Reserves a new key for an insert. Returns `None` at the key limit.
     pub fn claim(&self) -> Option<u32> {
         let more = |claimed: u32| (claimed < self.most).then(|| claimed + 1);
-        self.claimed.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()
+        self.claimed.try_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()
     }
 
     /// Makes the keys up to `key` available to workers. Inserts of lower keys may still be in flight, in which case

@@ -201,7 +201,7 @@ async fn move_large_values(
 ) {
     let mut ticks = interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         ticks.tick().await;
         let (key, began) = (format!("neighbour:large:{step}:{}", number % LARGE_KEYS), Instant::now());
         let written = client.set(key.clone(), value(&noise, number, bytes)).await;

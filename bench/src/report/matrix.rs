@@ -1,6 +1,6 @@
 //! A picture of a table: each number is a bar with its value. The SVG has its own colours, so it also works as a file.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::format;
 pub use super::plot::Scale;
@@ -40,7 +40,7 @@ pub struct Group {
 }
 
 impl Matrix {
-    pub fn svg(&self) -> Markup {
+    pub fn svg(&self) -> Html {
         let top_of = |at: usize| {
             HEAD_HEIGHT + self.groups[..at].iter().map(|group| group.rows.len() * ROW_HEIGHT + GROUP_GAP).sum::<usize>()
         };
@@ -74,7 +74,7 @@ impl Matrix {
         }
     }
 
-    fn row(&self, name: &str, values: &[Option<f64>], top: usize) -> Markup {
+    fn row(&self, name: &str, values: &[Option<f64>], top: usize) -> Html {
         html! {
             text x=(SIDE_X) y=(top + 15) fill=(QUIET) { (format::cut(name, 15)) }
             @for (at, (column, value)) in self.columns.iter().zip(values).enumerate() {

@@ -1,6 +1,6 @@
 //! The HTML report: one self-contained file without scripts. The template escapes all text from a run.
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::anomalies;
 use super::changes;
@@ -23,7 +23,7 @@ const BESIDE_MOST: usize = 3_000;
 const BESIDE_COLUMNS_MOST: usize = 6;
 
 /// Returns a whole page with this title and content.
-pub fn frame(title: &str, body: Markup) -> String {
+pub fn frame(title: &str, body: Html) -> String {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -31,7 +31,7 @@ pub fn frame(title: &str, body: Markup) -> String {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 title { (title) }
-                style { (PreEscaped(STYLE)) }
+                style { (Html::from_already_escaped(STYLE.to_owned())) }
             }
             body { main { (body) } }
         }
@@ -97,7 +97,7 @@ pub(super) fn page(runs: &[Run], labels: &[String]) -> String {
     frame(&title, body)
 }
 
-type Part = (&'static str, Option<Figure>, Markup, &'static str);
+type Part = (&'static str, Option<Figure>, Html, &'static str);
 
 /// Returns the plot sections below the tables as (heading, figure, table, text to show if there is no figure).
 fn parts(results: &[Results], labels: &[String]) -> [Part; 3] {
@@ -110,7 +110,7 @@ fn parts(results: &[Results], labels: &[String]) -> [Part; 3] {
     ]
 }
 
-fn head(results: &[Results], labels: &[String], title: &str) -> Markup {
+fn head(results: &[Results], labels: &[String], title: &str) -> Html {
     html! {
         header {
             @if let [run] = results {
@@ -133,7 +133,7 @@ fn head(results: &[Results], labels: &[String], title: &str) -> Markup {
     }
 }
 
-pub fn verdict_box(verdict: &Verdict, label: Option<&String>) -> Markup {
+pub fn verdict_box(verdict: &Verdict, label: Option<&String>) -> Html {
     let class = match verdict.state {
         State::Kept => "verdict kept",
         State::Broken => "verdict broken",
@@ -155,8 +155,9 @@ pub fn verdict_box(verdict: &Verdict, label: Option<&String>) -> Markup {
 }
 
 /// Renders a section with a figure and its table, side by side if both are small.
-fn part(name: &str, figure: Option<Figure>, table: Markup, nothing: &str) -> Markup {
-    let is_small = table.0.len() < BESIDE_MOST && table.0.matches("scope=\"col\"").count() <= BESIDE_COLUMNS_MOST;
+fn part(name: &str, figure: Option<Figure>, table: Html, nothing: &str) -> Html {
+    let text = table.clone().into_string();
+    let is_small = text.len() < BESIDE_MOST && text.matches("scope=\"col\"").count() <= BESIDE_COLUMNS_MOST;
     html! {
         section {
             h2 { (name) }
@@ -170,7 +171,7 @@ fn part(name: &str, figure: Option<Figure>, table: Markup, nothing: &str) -> Mar
 }
 
 /// Renders a column header for each run, and a ratio column for each run after the first.
-fn run_heads(labels: &[String]) -> Markup {
+fn run_heads(labels: &[String]) -> Html {
     html! {
         @for (at, label) in labels.iter().enumerate() {
             th scope="col" class="number" { @if labels.len() > 1 { (label) } @else { "" } }
@@ -179,7 +180,7 @@ fn run_heads(labels: &[String]) -> Markup {
     }
 }
 
-fn fact_row(fact: &Fact, runs: usize) -> Markup {
+fn fact_row(fact: &Fact, runs: usize) -> Html {
     html! {
         tr {
             th scope="row" { (fact.name) }
@@ -191,7 +192,7 @@ fn fact_row(fact: &Fact, runs: usize) -> Markup {
     }
 }
 
-fn numbers(results: &[Results], labels: &[String]) -> Markup {
+fn numbers(results: &[Results], labels: &[String]) -> Html {
     let facts = facts::all(results);
     if facts.is_empty() {
         return html! { p class="quiet" { "Nothing was measured." } };
@@ -219,12 +220,12 @@ fn heads<'a>(labels: &[String], heads: &[&'a str]) -> Vec<&'a str> {
     if labels.len() > 1 { std::iter::once("run").chain(heads.iter().copied()).collect() } else { heads.to_vec() }
 }
 
-fn table_of_runs(labels: &[String], named: &[&'static str], names: usize, rows: Vec<Vec<String>>) -> Markup {
+fn table_of_runs(labels: &[String], named: &[&'static str], names: usize, rows: Vec<Vec<String>>) -> Html {
     let names = names + usize::from(labels.len() > 1);
     html! { @if !rows.is_empty() { (Table { heads: heads(labels, named), names, rows }.html()) } }
 }
 
-fn faults(results: &[Results], labels: &[String]) -> Markup {
+fn faults(results: &[Results], labels: &[String]) -> Html {
     // List the faults once if all runs share them.
     let (results, labels) =
         if facts::have_same_faults(results) { (&results[..1], &labels[..1]) } else { (results, labels) };
@@ -238,7 +239,7 @@ fn faults(results: &[Results], labels: &[String]) -> Markup {
     table_of_runs(labels, &["fault", "from", "to"], 1, rows)
 }
 
-fn latencies<'a>(results: &'a [Results], labels: &[String]) -> Markup {
+fn latencies<'a>(results: &'a [Results], labels: &[String]) -> Html {
     let operations = matching::operations(results).into_iter().map(|one| {
         let of = |(level, one): (String, &'a Operation)| {
             (facts::pair_name((&one.name, &level)), &one.latency, facts::operation_errors(one))
@@ -258,7 +259,7 @@ fn latencies<'a>(results: &'a [Results], labels: &[String]) -> Markup {
 /// One row's name, latency and error count in each run, or `None` for a run without that row.
 type Latencies<'a> = Vec<Option<(String, &'a Latency, u64)>>;
 
-fn latency_table(labels: &[String], head: &'static str, all: Vec<Latencies>) -> Markup {
+fn latency_table(labels: &[String], head: &'static str, all: Vec<Latencies>) -> Html {
     type Column = (&'static str, fn(&Latency) -> f64);
     const COLUMNS: [Column; 7] = [
         ("mean", |latency| latency.mean_us),
@@ -300,7 +301,7 @@ fn latency_table(labels: &[String], head: &'static str, all: Vec<Latencies>) -> 
     table_of_runs(labels, &named, 1, rows)
 }
 
-fn staleness(results: &[Results], labels: &[String]) -> Markup {
+fn staleness(results: &[Results], labels: &[String]) -> Html {
     let mut rows = Vec::new();
     for (at, run) in results.iter().enumerate() {
         for one in &run.staleness {
@@ -316,7 +317,7 @@ fn staleness(results: &[Results], labels: &[String]) -> Markup {
     table_of_runs(labels, &["levels", "state", "reads", "stale", "share"], 2, rows)
 }
 
-fn layout_changes(results: &[Results], labels: &[String]) -> Markup {
+fn layout_changes(results: &[Results], labels: &[String]) -> Html {
     let mut rows = Vec::new();
     for (at, run) in results.iter().enumerate() {
         rows.extend(run.changes.iter().map(|change| with_run(labels, at, changes::cells(run, change).into())));
@@ -332,7 +333,7 @@ fn layout_changes(results: &[Results], labels: &[String]) -> Markup {
     }
 }
 
-fn healings(results: &[Results], labels: &[String]) -> Markup {
+fn healings(results: &[Results], labels: &[String]) -> Html {
     let mut rows = Vec::new();
     for (at, run) in results.iter().enumerate() {
         for one in &run.healings {
@@ -351,7 +352,7 @@ fn healings(results: &[Results], labels: &[String]) -> Markup {
     }
 }
 
-fn errors(results: &[Results], labels: &[String]) -> Markup {
+fn errors(results: &[Results], labels: &[String]) -> Html {
     let mut rows = Vec::new();
     for (at, run) in results.iter().enumerate() {
         let all = facts::errors(run) + facts::done(run);
@@ -369,7 +370,7 @@ fn errors(results: &[Results], labels: &[String]) -> Markup {
     }
 }
 
-fn made(results: &[Results], labels: &[String]) -> Markup {
+fn made(results: &[Results], labels: &[String]) -> Html {
     type Line = (&'static str, fn(&Results) -> String);
     const LINES: [Line; 17] = [
         ("command", |run| run.made.command.clone()),

@@ -1,6 +1,6 @@
 //! A table that can be shown in a terminal, in Markdown and in HTML.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Maximum rows of a table on a page.
 const ROWS_MOST: usize = 60;
@@ -35,7 +35,7 @@ impl<Head: AsRef<str>> Table<Head> {
         lines.join("|\n") + "|\n"
     }
 
-    pub fn html(&self) -> Markup {
+    pub fn html(&self) -> Html {
         let Self { heads, names, rows } = self;
         let class = |at: usize| if at < *names { "" } else { "number" };
         html! {

@@ -26,6 +26,7 @@ pub(crate) fn load_tls(dir: &Path) -> Result<TlsConnector, String> {
     for root in certificates(&authority)? {
         roots.add(root).map_err(|error| format!("{}: {error}", authority.display()))?;
     }
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
     let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
@@ -159,6 +160,7 @@ mod tests {
 
     /// Starts a server that demands a client certificate, and replies `OK` to each command of one connection.
     async fn serve_tls(dir: &Path) -> String {
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let chain = certificates(&dir.join("ca.crt")).expect("a certificate");
         let key = PrivateKeyDer::from_pem_slice(&read(&dir.join("client.key")).expect("a file")).expect("a key");

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::cluster::Outcome;
 use crate::results::Made;
@@ -21,7 +21,7 @@ pub(super) fn save(folder: &Path, name: &str, content: String) -> Outcome<()> {
 }
 
 /// Names the command, the servers and the machine of a run.
-pub(super) fn provenance(made: &Made) -> Markup {
+pub(super) fn provenance(made: &Made) -> Html {
     html! {
         p { code { (made.command) } }
         p class="quiet" {

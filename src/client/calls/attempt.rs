@@ -56,6 +56,7 @@ impl FailedAttempt {
 
 impl Calls {
     /// Makes one attempt at one member and records the result in the pool.
+    #[expect(clippy::result_large_err, reason = "a reply holds a receipt too, so a box would save little")]
     pub(super) async fn ask_member<M: Into<Outgoing>>(
         &self,
         member: &Member,

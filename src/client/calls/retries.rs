@@ -105,6 +105,7 @@ impl<'a> Attempts<'a> {
     }
 
     /// Makes one attempt at the best node. Returns the late reply to an earlier attempt instead, if one arrives first.
+    #[expect(clippy::result_large_err, reason = "a reply holds a receipt too, so a box would save little")]
     pub(super) async fn ask<M: Into<Outgoing>>(
         &mut self,
         about: Subject<'_>,
@@ -187,6 +188,7 @@ impl<'a> Attempts<'a> {
 
     /// Probes a node that is probably down with a layout request, and sends the write only if it answers. Sending the
     /// write directly would leave its outcome unknown.
+    #[expect(clippy::result_large_err, reason = "a reply holds a receipt too, so a box would save little")]
     async fn probe_then_send<M: Into<Outgoing>>(
         &self,
         member: &Member,

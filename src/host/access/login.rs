@@ -63,7 +63,8 @@ impl Access {
             .by_name
             .get(DEFAULT_USER)
             .filter(|user| user.is_enabled && self.needs_no_password(DEFAULT_USER, user));
-        let logouts = Some(user.ok_or(Denial::Unauthenticated)?.logouts).filter(|_| users.is_complete);
+        let logouts = user.ok_or(Denial::Unauthenticated)?.logouts;
+        let logouts = users.is_complete.then_some(logouts);
         Ok(Caller::new(self, DEFAULT_USER.to_owned(), origin, Proof::Nothing, logouts))
     }
 
@@ -138,7 +139,7 @@ impl Access {
             user = users.by_name.get(name)?.clone();
             hash.is_among(&user.passwords).then_some(Proof::Password)?
         };
-        let logouts = Some(user.logouts).filter(|_| users.is_complete);
+        let logouts = users.is_complete.then_some(user.logouts);
         user.is_enabled.then(|| Caller::new(self, name.to_owned(), origin, proof, logouts))
     }
 }

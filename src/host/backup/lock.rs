@@ -178,7 +178,7 @@ async fn renew(target: Target, name: String, trusted_until_us: Arc<AtomicU64>) {
         {
             // A renewal that arrives too late does not bring a lost lock back.
             let extend = |until_us: u64| (clock::boot_us() < until_us).then_some(renewed_us + TRUSTED_US);
-            let _ = trusted_until_us.fetch_update(Ordering::SeqCst, Ordering::SeqCst, extend);
+            let _ = trusted_until_us.try_update(Ordering::SeqCst, Ordering::SeqCst, extend);
         }
     }
 }

@@ -97,6 +97,7 @@ pub(super) fn clients(bucket: &str, settings: &S3Settings) -> Result<Clients, Ba
         .with_connect_timeout(CONNECT_TIMEOUT)
         .with_allow_http(is_http);
     // The HTTP client uses the process's default provider. An error means that one is already installed.
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let build = |retry: RetryConfig| {
         let builder = builder.clone().with_retry(retry);

@@ -122,7 +122,7 @@ fn adopt(
         // With the mark, another `[layout]` could replace the record of a cluster that this node has not founded.
         FounderMark::delete(store)?;
     }
-    store_state(store, &state, Some(folder).filter(|_| state.record.has(Capability::Record)))?;
+    store_state(store, &state, state.record.has(Capability::Record).then_some(folder))?;
     Ok(state)
 }
 

@@ -110,6 +110,7 @@ fn resp_config(identity: &Identity, require_client_cert: bool) -> Result<rustls:
 }
 
 /// The cipher suites, AES-128 before AES-256: it is secure enough here and needs fewer rounds per packet.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange")]
 pub(super) fn provider() -> CryptoProvider {
     use rustls::crypto::ring::{cipher_suite, default_provider};
     let mut provider = default_provider();

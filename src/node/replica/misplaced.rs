@@ -107,7 +107,7 @@ impl Replica {
         if let Some(Row::Deadline(held)) = self.row(overlay, &row_key(prefix, &deadline))?
             && !begins
         {
-            news = Some(held.stamp).filter(|_| Some(held.stamp) > basis.deadline.max(own));
+            news = (Some(held.stamp) > basis.deadline.max(own)).then_some(held.stamp);
             ends_ms = held.at_ms;
             // The coordinator's clock decides whether the write becomes a survivor, and may be ahead of this one.
             let written = delta.mutations.iter().flat_map(|one| &one.effects).rev().find_map(Effect::provenance);

@@ -201,7 +201,7 @@ impl Page<'_> {
     /// Examines the keys whose rows are in `from..to`, until the page ends.
     fn read(&mut self, overlay: &Overlay, from: Vec<u8>, to: &[u8], as_of: AsOf) -> Result<(), StoreError> {
         let (mut current, mut current_prefix) = (None, Vec::new());
-        let mut next = Some(from).filter(|_| self.page.next.is_none());
+        let mut next = self.page.next.is_none().then_some(from);
         while let Some(from) = next.take() {
             try_scan(overlay, Space::Rows, &from, to, |at, value| {
                 let (prefix, component, member) = split_row_key(at).ok_or_else(|| corrupt("a row key"))?;

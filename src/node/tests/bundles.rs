@@ -69,7 +69,7 @@ impl Interpreter for Stalling {
         request: &mut dyn FnMut(Key, Op, Destination) -> Option<Response>,
     ) -> Result<Output, Halt> {
         request(Key::new("k"), append(), Destination::Reply);
-        let stalls = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok();
+        let stalls = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok();
         if stalls { Err(Halt::OutOfTime) } else { Ok(Output { reply: Bytes::new(), must_be_kept: false }) }
     }
 }

@@ -38,7 +38,7 @@ struct Counted<'a> {
 
 pub fn check(world: &World, objects: &Objects) -> Result<(), String> {
     let mut plain: BTreeMap<(Key, Option<bytes::Bytes>), Bounds> = BTreeMap::new();
-    for kind in [b'c', b'i'] {
+    for kind in *b"ci" {
         for (_, call) in world.history.mutations(kind) {
             let (field, by) = match call.op() {
                 Op::Increment { by, .. } => (None, by),
@@ -155,9 +155,7 @@ pub fn reads(world: &World) -> Result<(), String> {
             _ => Vec::new(),
         }
     };
-    for (kind, read) in
-        [b'c', b'i'].into_iter().flat_map(|kind| world.history.reads(kind).map(move |read| (kind, read)))
-    {
+    for (kind, read) in (*b"ci").into_iter().flat_map(|kind| world.history.reads(kind).map(move |read| (kind, read))) {
         for (field, value) in values_read(read) {
             let sum = Decimal::parse(&value).and_then(|sum| sum.to_integer());
             let sum = sum.ok_or_else(|| format!("{read:?} returned {value:?}, which is not a number"))?;

@@ -98,7 +98,7 @@ fn members_and_flags(world: &World) -> Result<(), String> {
 }
 
 fn expiring_strings(world: &World) -> Result<(), String> {
-    for (kind, stories) in [b'e', b'k'].map(|kind| (kind, expiry::stories(world, kind))) {
+    for (kind, stories) in (*b"ek").map(|kind| (kind, expiry::stories(world, kind))) {
         for read in world.history.reads(kind) {
             let look = Look::of(world, read);
             let story = stories.get(&read.request.key).map_or(&[][..], |story| story);

@@ -102,7 +102,7 @@ fn stored_score(world: &World, objects: &Objects, key: &Key, member: &[u8]) -> O
 /// Checks the final state.
 pub(crate) fn check(world: &World, objects: &Objects) -> Result<(), String> {
     let look = Look::last(world);
-    for kind in [b'z', b'w'] {
+    for kind in *b"zw" {
         for ((key, member), story) in stories(world, kind) {
             let score = stored_score(world, objects, key, &member);
             let result = if kind == b'z' {
@@ -123,7 +123,7 @@ pub(crate) fn check(world: &World, objects: &Objects) -> Result<(), String> {
 
 /// Checks the reads made during the fault phase.
 pub(crate) fn reads(world: &World) -> Result<(), String> {
-    for kind in [b'z', b'w'] {
+    for kind in *b"zw" {
         let stories = stories(world, kind);
         for read in world.history.reads(kind) {
             scores_read(world, &stories, read, kind == b'z').map_err(|message| format!("{message}; read: {read:?}"))?;

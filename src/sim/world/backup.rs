@@ -177,7 +177,7 @@ impl World {
         // One old machine survives and is started by mistake. Nodes accept a link only if their origins are equal, so the
         // operator normally notices that it is refused, and restores it too.
         let is_accepted = record.origin == old.origin;
-        let survivor = Some(*random.pick(&members)).filter(|_| is_accepted);
+        let survivor = is_accepted.then_some(*random.pick(&members));
         if !is_accepted {
             self.queue.retain(|_, event| !matches!(event, Event::Deliver(_) | Event::DeliverControl { .. }));
         }

@@ -85,7 +85,7 @@ impl Collection {
     /// Converts one page of an `SSCAN`, `HSCAN` or `ZSCAN` reply into the writes that add its entries to a key.
     fn writes(self, page: &[Bytes]) -> Result<Vec<Op>, NotCopied> {
         let pairs = || {
-            let pairs: Vec<_> = page.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
+            let pairs: Vec<_> = page.as_chunks::<2>().0.iter().map(|pair| (pair[0].clone(), pair[1].clone())).collect();
             chunks(&pairs, CHUNK_ITEMS, CHUNK_BYTES, |(name, value)| name.len() + value.len()).into_iter()
         };
         let add_scored = |pairs: Vec<(Bytes, Bytes)>| {

@@ -220,8 +220,8 @@ impl Read for Utf16 {
                 _ => self.undecoded.extend_from_slice(bytes),
             }
             self.input.consume(length);
-            let pairs = self.undecoded.chunks_exact(2);
-            let mut units: Vec<u16> = pairs.map(|pair| (self.code_unit)([pair[0], pair[1]])).collect();
+            let pairs = self.undecoded.as_chunks().0.iter();
+            let mut units: Vec<u16> = pairs.map(|pair| (self.code_unit)(*pair)).collect();
             // A high surrogate waits for its second half.
             units.pop_if(|unit| (0xd800..0xdc00).contains(unit));
             self.undecoded.drain(..units.len() * 2);

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{Drawing, Figure, HALF_WIDTH};
 use crate::report::plot::{Axis, COLORS, DASHES, Look, Marks, Panel, Plot, Scale, Series};
@@ -76,7 +76,7 @@ pub fn healing(results: &[Results], labels: &[String]) -> Option<Figure> {
 }
 
 /// Renders stacked bars of how many owners and fallback nodes backed the replies.
-pub fn receipts(results: &[Results], labels: &[String]) -> Option<Markup> {
+pub fn receipts(results: &[Results], labels: &[String]) -> Option<Html> {
     let kinds = kinds(results);
     if kinds.is_empty() {
         return None;
@@ -143,7 +143,7 @@ fn whole_percent(share: f64) -> String {
     format!("{} %", if share < 1.0 { percent.min(99.0) } else { percent })
 }
 
-fn bar(all: &[&Receipts], total: u64, kinds: &[(u32, u32)], most_owners: u32) -> Markup {
+fn bar(all: &[&Receipts], total: u64, kinds: &[(u32, u32)], most_owners: u32) -> Html {
     let mut from = 0.0;
     let mut parts = Vec::new();
     for kind in kinds {

@@ -5,7 +5,7 @@ mod latency;
 mod staleness;
 mod time;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 pub use after::{healing, receipts};
 pub use latency::latency;
@@ -46,7 +46,7 @@ impl Figure {
     }
 
     /// Renders the figure, with `beside` in the free half of the last row.
-    pub fn draw(&self, beside: Option<&Markup>) -> Markup {
+    pub fn draw(&self, beside: Option<&Html>) -> Html {
         html! {
             div class="plots" {
                 @if self.legend.len() > 1 {

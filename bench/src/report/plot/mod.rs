@@ -9,7 +9,7 @@ mod thin;
 
 use std::fmt::Write;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use path::{band, line, number};
 pub use scale::Scale;
@@ -142,7 +142,7 @@ impl Plot {
         Self { width, about: about.to_owned(), across, panels, spans: Vec::new(), hints: Vec::new() }
     }
 
-    pub fn draw(&self) -> Markup {
+    pub fn draw(&self) -> Html {
         let lanes = lanes(self);
         let lanes_height = lanes.iter().flatten().max().map_or(0.0, |last| (*last + 1) as f64 * LANE_HEIGHT + 2.0);
         let panels: f64 = self.panels.iter().map(|panel| panel.height + NAME_HEIGHT).sum();
@@ -176,7 +176,7 @@ impl Layout<'_> {
         })
     }
 
-    fn panel(&self, panel: &Panel, top: f64) -> Markup {
+    fn panel(&self, panel: &Panel, top: f64) -> Html {
         let (right, bottom) = (self.plot.width - RIGHT, top + panel.height);
         let y = |value: f64| panel.scale.place(value).map(|at| top + panel.height * (1.0 - at));
         let ticks = panel.scale.ticks((panel.height / 30.0) as usize, panel.say);
@@ -204,7 +204,7 @@ impl Layout<'_> {
         }
     }
 
-    fn series(&self, series: &Series, y: &dyn Fn(f64) -> Option<f64>) -> Markup {
+    fn series(&self, series: &Series, y: &dyn Fn(f64) -> Option<f64>) -> Html {
         let class = series.look.class();
         let place = |x: f64, value: f64| Some((self.plot.x(x)?, y(value)?));
         match &series.marks {
@@ -261,7 +261,7 @@ impl Layout<'_> {
         written.filter_map(|tick| Some((self.plot.x(tick.value)?, tick.label))).collect()
     }
 
-    fn foot(&self) -> Markup {
+    fn foot(&self) -> Html {
         let middle = LEFT + (self.plot.width - LEFT - RIGHT) / 2.0;
         html! {
             @for (at, label) in self.across() {
@@ -275,7 +275,7 @@ impl Layout<'_> {
         }
     }
 
-    fn names_of_spans(&self, lanes: &[Option<usize>]) -> Markup {
+    fn names_of_spans(&self, lanes: &[Option<usize>]) -> Html {
         html! {
             @for (span, lane) in self.plot.spans.iter().zip(lanes) {
                 @if let (Some(lane), Some(from), Some(to)) = (*lane, self.plot.x(span.from), self.plot.x(span.to)) {
@@ -291,7 +291,7 @@ impl Layout<'_> {
         }
     }
 
-    fn hints(&self) -> Markup {
+    fn hints(&self) -> Html {
         let top = self.top + NAME_HEIGHT;
         let height = number(self.bottom - top);
         html! {
@@ -306,11 +306,11 @@ impl Layout<'_> {
     }
 }
 
-fn rule(class: &str, from: (f64, f64), to: (f64, f64)) -> Markup {
+fn rule(class: &str, from: (f64, f64), to: (f64, f64)) -> Html {
     html! { line class=(class) x1=(number(from.0)) y1=(number(from.1)) x2=(number(to.0)) y2=(number(to.1)) {} }
 }
 
-fn dot(class: &str, at: (f64, f64), hint: &str) -> Markup {
+fn dot(class: &str, at: (f64, f64), hint: &str) -> Html {
     html! { circle class=(class) cx=(number(at.0)) cy=(number(at.1)) r="3.2" { title { (hint) } } }
 }
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 use super::{Cost, Size};
@@ -51,7 +51,7 @@ fn print_row(name: &str, values: impl Iterator<Item = f64>) {
     println!("{name:20}{}", values.map(|value| format!("{value:>10.1}")).collect::<String>());
 }
 
-fn figure(sizes: &[Size], lines: &[Line], note: &str) -> Markup {
+fn figure(sizes: &[Size], lines: &[Line], note: &str) -> Html {
     let nodes = || sizes.iter().map(|size| f64::from(size.nodes));
     let plot = |(unit, of): Measure| {
         let mut series = Vec::new();

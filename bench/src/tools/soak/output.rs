@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::results::{Cost, RESOURCES, Results, Sample};
 use crate::cluster::Outcome;
@@ -72,7 +72,7 @@ fn pattern_table(results: &Results, medians: fn(&Results, usize, Cost) -> [f64; 
     Table { heads, names: 1, rows }
 }
 
-fn page(results: &Results) -> Markup {
+fn page(results: &Results) -> Html {
     html! {
         h1 { "Soak run" }
         (provenance(&results.made))

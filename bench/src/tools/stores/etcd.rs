@@ -59,6 +59,7 @@ pub(super) struct Etcd {
 impl Etcd {
     pub(super) fn new(host: usize) -> Outcome<Self> {
         // reqwest needs a provider even without TLS. The call fails only if one is installed already.
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let http = reqwest::Client::builder().no_proxy().tls_certs_only([]).timeout(CLIENT_TIMEOUT).build()?;
         Ok(Self { http, url: client_url(host) })

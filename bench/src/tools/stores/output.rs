@@ -1,6 +1,6 @@
 //! Presents the comparison as text, as Markdown and as a page.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::results::{Counts, Requests, Results, Side, Trial};
 use crate::report::events;
@@ -138,7 +138,7 @@ pub(super) fn page(results: &Results) -> String {
     frame(TITLE, body)
 }
 
-fn promises(results: &Results) -> Markup {
+fn promises(results: &Results) -> Html {
     html! {
         div class="scroll" {
             table class="made" {

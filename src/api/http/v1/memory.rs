@@ -42,7 +42,7 @@ impl Charge {
     pub fn grow(&self, more: usize) -> Result<(), RequestError> {
         let own = self.bytes.load(Relaxed);
         let fits = |used: usize| own + more <= SMALL_BYTES || used.saturating_sub(own) < self.memory.limit;
-        match self.memory.used.fetch_update(Relaxed, Relaxed, |used| fits(used).then_some(used + more)) {
+        match self.memory.used.try_update(Relaxed, Relaxed, |used| fits(used).then_some(used + more)) {
             Ok(_) => {
                 self.bytes.fetch_add(more, Relaxed);
                 Ok(())

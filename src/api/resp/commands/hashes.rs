@@ -39,7 +39,9 @@ fn hset(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     // If a field is repeated, its last value wins.
     let mut seen = std::collections::HashSet::new();
     let mut fields: Vec<(Bytes, Bytes)> = pairs
-        .chunks_exact(2)
+        .as_chunks::<2>()
+        .0
+        .iter()
         .rev()
         .filter(|pair| pairs.len() == 2 || seen.insert(pair[0].clone()))
         .map(|pair| (pair[0].clone(), pair[1].clone()))

@@ -136,8 +136,9 @@ pub(super) fn is_settable(arguments: &[Bytes]) -> bool {
 pub(super) fn set(call: &Call<'_>) -> Result<Plan, Refusal> {
     let telemetry = telemetry(call)?;
     let log = telemetry.slow_log();
-    let value_of =
-        |name: &str| call.arguments[2..].chunks_exact(2).rfind(|pair| is(&pair[0], name)).map(|pair| &pair[1]);
+    let value_of = |name: &str| {
+        call.arguments[2..].as_chunks::<2>().0.iter().rfind(|pair| is(&pair[0], name)).map(|pair| &pair[1])
+    };
     let threshold_us = value_of(THRESHOLD).map(|value| {
         integer_or(value, "ERR slowlog-log-slower-than is in microseconds: 0 logs every command, and -1 none")
     });

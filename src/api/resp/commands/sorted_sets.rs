@@ -126,7 +126,7 @@ fn zadd(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         let op = SortedOp::Increment { member: member.clone(), by: score(by)?, rule };
         return Ok(Plan::one(key, op.into_op(), first_score));
     }
-    let members = pairs.chunks_exact(2).map(|pair| Ok((pair[1].clone(), score(&pair[0])?)));
+    let members = pairs.as_chunks::<2>().0.iter().map(|pair| Ok((pair[1].clone(), score(&pair[0])?)));
     let members = members.collect::<Result<Vec<Scored>, Refusal>>()?;
     Ok(Plan::one(key, SortedOp::Add { members, rule, counts_changes }.into_op(), shape::integer))
 }

@@ -211,7 +211,9 @@ fn writes_of_pairs(call: &Call<'_>) -> Result<Vec<(Key, Op)>, Refusal> {
     // If a key is repeated, its last value wins. The writes run concurrently, so each key must appear once.
     let mut seen = std::collections::HashSet::new();
     let mut parts: Vec<(Key, Op)> = pairs
-        .chunks_exact(2)
+        .as_chunks::<2>()
+        .0
+        .iter()
         .rev()
         .filter(|pair| seen.insert(pair[0].clone()))
         .map(|pair| (Key::new(pair[0].clone()), plain_set(&pair[1], SetExpiry::Never, Condition::Always, false)))

@@ -173,6 +173,7 @@ pub(super) struct SerialUnit {
 
 impl SerialUnit {
     /// Opens a unit, after the partition's earlier serial commands.
+    #[expect(clippy::result_large_err, reason = "the result is moved once for each unit")]
     pub async fn begin(backend: &DynBackend, scope: SerialScope, options: RequestOptions) -> Result<Self, Ending> {
         let SerialScope { key, watches, session } = scope;
         let Some(node) = backend.member() else { return Err(Ending::failed(TermsError::NotFinalized)) };

@@ -163,7 +163,7 @@ impl ReadPhase {
         }
         for (node, ack) in std::mem::take(&mut self.bootstrapping) {
             // A read that asks for owners only gets here under an injected bug.
-            let stand_in_for = Some(node).filter(|_| !self.quorum.is_owners_only());
+            let stand_in_for = (!self.quorum.is_owners_only()).then_some(node);
             self.acks.insert(node, Ack { stand_in_for, ..ack });
         }
         if self.accepts_empty(&self.acks) {

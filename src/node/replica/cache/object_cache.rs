@@ -175,10 +175,9 @@ impl Objects {
 
     /// Creates a cache of about `bytes` bytes; 0 disables caching. `seed` seeds the key hash.
     pub fn new(bytes: u64, seed: u64) -> Self {
-        let objects = (bytes / 1024) as usize;
         let hasher = Seeded::new(seed);
         Self {
-            cache: Cache::with(objects, bytes, Weight, hasher, DefaultLifecycle::default()),
+            cache: Cache::with(bytes, Weight, hasher, DefaultLifecycle::default()),
             hasher,
             eras: Vec::new(),
             hits: 0,

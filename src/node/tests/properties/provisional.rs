@@ -161,7 +161,7 @@ fn additions_persist_or_expire_correctly_in_any_message_order() {
                 names.len() + 1
             };
             let (read, expected) = match kind {
-                0 => (Op::Get, Reply::Value(Some(live_count.to_string().into()).filter(|_| live_count > 0))),
+                0 => (Op::Get, Reply::Value((live_count > 0).then(|| live_count.to_string().into()))),
                 1 => (Op::SetLength, Reply::Integer(live_count as i64)),
                 _ => (Op::HashLength, Reply::Integer(live_count as i64)),
             };
