@@ -23,7 +23,7 @@ timed() {
 # Builds test programs, and links each into the working folder under the name of its target.
 build() {
 	"$@" --no-run --message-format json-render-diagnostics |
-		sed -n 's|.*"executable":"\([^"]*/deps/\([a-z_]*\)-[0-9a-f]*\)".*|\2 \1|p' |
+		sed -n 's|.*"executable":"\([^"]*/\([a-z_]*\)-[0-9a-f]\{16\}\)".*|\2 \1|p' |
 		while read -r name path; do ln -s "$path" "$work/$name"; done
 }
 

@@ -8,8 +8,8 @@ mod rocksdb;
 
 fn main() {
     rocksdb::main();
-    // `OUT_DIR` is `TARGET/PROFILE/build/PACKAGE/out`, and the programs are in `TARGET/PROFILE`.
-    for (name, below, levels) in [("REPOSITORY", "CARGO_MANIFEST_DIR", 2), ("PROGRAMS", "OUT_DIR", 3)] {
+    // `OUT_DIR` is `TARGET/PROFILE/build/PACKAGE/HASH/out`, and the programs are in `TARGET/PROFILE`.
+    for (name, below, levels) in [("REPOSITORY", "CARGO_MANIFEST_DIR", 2), ("PROGRAMS", "OUT_DIR", 4)] {
         let below = PathBuf::from(env::var_os(below).expect("Cargo sets the variable"));
         println!("cargo:rustc-env={name}={}", below.ancestors().nth(levels).expect("an absolute path").display());
     }
