@@ -116,19 +116,15 @@ impl Options {
         let stores = [self.start(0, &mut testbed).await?, self.start(1, &mut testbed).await?];
         let [tidewater, cassandra] = &stores;
         let loads = async {
-            // A peak reaches code that a paced load does not, so the compilers get a second pause after one.
             results.warm_up.run(cassandra, &self.workloads, self.warm_up_max).await?;
-            for store in &stores {
-                store.load(&self.workloads, None, self.duration * 2).await?;
-                store.until_idle().await?;
-            }
-            results.warm_up.run(cassandra, &self.workloads, self.warm_up_max).await?;
-            // The warm-up has inserted rows and overwritten others, so Tidewater gets as many requests.
+            // A warm-up inserts rows and overwrites others, so Tidewater gets as many requests.
             tidewater.send_many(&self.workloads, results.warm_up.requests).await?;
-            for store in &stores {
-                store.until_idle().await?;
-            }
             for &workload in &self.workloads {
+                let requests = results.warm_up.rehearse(cassandra, workload, self.warm_up_max).await?;
+                tidewater.send_many(&[workload], requests).await?;
+                for store in &stores {
+                    store.until_idle().await?;
+                }
                 eprintln!("measuring {}", workload.name());
                 let peak = self.take_turns(&stores, workload, None).await?;
                 let rate = equal_rate(self.rate, medians(&peak, Turn::rate));

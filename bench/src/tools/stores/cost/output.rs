@@ -37,7 +37,7 @@ fn method(Results { made, warm_up, keys, missed_writes, .. }: &Results) -> Vec<S
          conditional insert is SET NX at quorum, which is not. Its serial insert is linearizable, and also waits for an fsync."
             .into(),
         format!(
-            "Cassandra's paced warm-up had {} requests in {}. Tidewater then got as many, so both have a similar history.",
+            "Cassandra's warm-up had {} requests in {}. Tidewater then got as many, so both have a similar history.",
             count(warm_up.requests),
             format::seconds(warm_up.seconds)
         ),

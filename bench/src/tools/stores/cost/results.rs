@@ -4,15 +4,13 @@ use serde::Serialize;
 
 use super::restart::Restart;
 use super::turn::Turn;
-use super::warm_up::WarmUp;
+use super::warm_up::{COMPILER_SHARE_MAX, WarmUp};
 use super::workload::Workload;
 use crate::median;
 use crate::report::format::{self, plural};
 use crate::results::Made;
 
 pub(super) const NAMES: [&str; 2] = ["Tidewater", "Cassandra"];
-/// Above this share of Cassandra's CPU, its compilers distort a workload's figures.
-const COMPILER_SHARE_MAX: f64 = 0.05;
 /// Above this share of a core, the load generator's one thread may have limited a peak rate.
 const CLIENT_CORES_MAX: f64 = 0.9;
 

@@ -1,14 +1,15 @@
-//! Warms Cassandra's JVMs. A peak load would take the cores from their compilers, so this load is paced.
+//! Warms Cassandra's JVMs. A peak load would take the cores from their compilers, so most of this load is paced.
 
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
 use super::contender::Contender;
+use super::turn::Turn;
 use super::usage::Compilers;
 use super::workload::Workload;
 use crate::cluster::Outcome;
-use crate::report::format::rate;
+use crate::report::format::{percent, rate};
 
 const STEP: Duration = Duration::from_secs(10);
 const FIRST_RATE: f64 = 200.0;
@@ -20,6 +21,10 @@ const IDLE_CORES: f64 = 0.04;
 const IDLE_THREADS: f64 = 0.5;
 /// The warm-up ends after this many idle steps in a row.
 const IDLE_STEPS: u32 = 3;
+/// Above this share of Cassandra's CPU, its compilers distort a workload's figures.
+pub(super) const COMPILER_SHARE_MAX: f64 = 0.05;
+/// The most unmeasured peaks of one workload, so that it leaves time for the others.
+const REHEARSALS_MAX: u32 = 8;
 
 #[derive(Clone, Copy, Default, Serialize)]
 pub(super) struct WarmUp {
@@ -29,7 +34,7 @@ pub(super) struct WarmUp {
 }
 
 impl WarmUp {
-    /// Loads `cassandra` until its compilers are idle, or until all calls together have taken `limit`.
+    /// Loads `cassandra` until its compilers are idle, or until the whole warm-up has taken `limit`.
     pub(super) async fn run(&mut self, cassandra: &Contender, workloads: &[Workload], limit: Duration) -> Outcome<()> {
         let compilers = || Compilers::of(&cassandra.pids).ok_or("/proc does not show the JVMs' compiler threads");
         let cores = std::thread::available_parallelism()?.get() as f64;
@@ -44,13 +49,43 @@ impl WarmUp {
             let next = next_rate(step.rate(), load / cores);
             // While the rate still rises, more code may become hot enough to be compiled.
             idle_steps = if are_idle(used, elapsed) && next < pace * 1.25 { idle_steps + 1 } else { 0 };
-            self.seconds += elapsed.as_secs_f64();
-            self.requests += step.answered;
+            self.count(&step);
             eprintln!("warm-up {:4.0} s: {}, {busy:.2} compiler threads busy", self.seconds, rate(step.rate()));
             pace = next;
         }
         self.compilers_idle = idle_steps == IDLE_STEPS;
         Ok(())
+    }
+
+    /// Repeats the peak of one workload until it leaves the compilers little to do. A peak makes code hot that a slow mix does not,
+    /// and a load at half its rate then lets the compilers catch up. Returns the number of requests.
+    pub(super) async fn rehearse(
+        &mut self,
+        cassandra: &Contender,
+        workload: Workload,
+        limit: Duration,
+    ) -> Outcome<u64> {
+        let before = self.requests;
+        for _ in 0..REHEARSALS_MAX {
+            if self.seconds >= limit.as_secs_f64() {
+                self.compilers_idle = false;
+                break;
+            }
+            let peak = cassandra.turn(workload, None, STEP).await?;
+            self.count(&peak);
+            let share = peak.compiler_cpu_us / peak.server_cpu_us;
+            eprintln!("warm-up of {}: {}, compilers took {}", workload.name(), rate(peak.rate()), percent(share));
+            if share <= COMPILER_SHARE_MAX {
+                break;
+            }
+            self.count(&cassandra.load(&[workload], Some(peak.rate() / 2.0), STEP * 2).await?);
+        }
+        Ok(self.requests - before)
+    }
+
+    fn count(&mut self, load: &Turn) {
+        self.seconds += load.seconds;
+        self.requests += load.answered;
     }
 }
 
