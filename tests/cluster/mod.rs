@@ -33,6 +33,7 @@ mod commands;
 mod counters;
 mod damage;
 mod databases;
+mod demo;
 mod doctor;
 mod encrypted_backup;
 mod error_kinds;

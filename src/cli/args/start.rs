@@ -149,7 +149,7 @@ pub struct DemoArgs {
     /// Directory for the demo cluster
     #[arg(long, value_name = "DIR", default_value = "./tidewater-demo")]
     pub data: PathBuf,
-    /// Files and directories to import [default: the crate sources in the local cargo registry]
+    /// Files and directories to import [default: the crate sources in the local cargo registry, or generated texts]
     #[arg(long = "from", value_name = "PATH")]
     pub from: Vec<PathBuf>,
     /// Import at most this many files

@@ -1,4 +1,4 @@
-//! The demo's input: text files found on this machine, each with its most frequent words.
+//! The demo's input: text files found on this machine or generated ones, each with its most frequent words.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,13 +11,15 @@ use crate::transfer::import::sources::walk;
 const FILE_BYTES_MAX: u64 = 256 << 10;
 /// The size limit of the corpus, which stays in memory for the final comparison.
 const ALL_BYTES_MAX: u64 = 128 << 20;
+/// The demo passes over a default directory with fewer files.
+const FILES_MIN: usize = 20;
 const ENDINGS: [&str; 5] = ["rs", "md", "toml", "txt", "c"];
 /// The number of most frequent words that are counted and indexed for each file.
 const WORDS_PER_FILE: usize = 12;
 const LETTERS: std::ops::RangeInclusive<usize> = 4..=24;
 
 /// One file of the demo's corpus: its path relative to `root`, its content, and its most frequent words with their
-/// counts.
+/// counts. A generated text has an empty `root`.
 #[derive(Clone, Debug)]
 pub struct Text {
     pub root: PathBuf,
@@ -27,31 +29,24 @@ pub struct Text {
 }
 
 /// Loads at most `most` text files from the paths in `from`. If `from` is empty, uses the sources in the Cargo registry
-/// or, failing that, `./src`.
+/// or, failing that, `./src`. A machine that has neither, such as one with only the package, gets generated texts.
 pub fn collect(from: &[PathBuf], most: usize) -> Result<Vec<Text>, CliError> {
-    let candidates: Vec<PathBuf> = match from {
-        [] => cargo_sources().into_iter().chain([PathBuf::from("src")]).collect(),
-        named => {
-            for path in named {
-                std::fs::metadata(path)
-                    .map_err(|error| CliError::usage(format!("--from {}: {error}", path.display())))?;
-            }
-            let found = texts(named, most);
-            if found.is_empty() {
-                return Err(CliError::usage(
-                    "no text files were found under --from: name a folder with .rs, .md, .toml, .txt or .c files",
-                ));
-            }
-            return Ok(found);
-        }
-    };
-    for candidate in &candidates {
-        let found = texts(std::slice::from_ref(candidate), most);
-        if found.len() >= 20 {
-            return Ok(found);
-        }
+    if from.is_empty() {
+        let candidates = cargo_sources().into_iter().chain([PathBuf::from("src")]);
+        let mut found = candidates.map(|candidate| texts(&[candidate], most));
+        let enough = |texts: &Vec<Text>| texts.len() >= most.clamp(1, FILES_MIN);
+        return Ok(found.find(enough).unwrap_or_else(|| generated(most)));
     }
-    Err(CliError::usage("no text files were found in cargo's registry or in ./src: name a folder with --from PATH"))
+    for path in from {
+        std::fs::metadata(path).map_err(|error| CliError::usage(format!("--from {}: {error}", path.display())))?;
+    }
+    let found = texts(from, most);
+    if found.is_empty() {
+        return Err(CliError::usage(
+            "no text files were found under --from: name a folder with .rs, .md, .toml, .txt or .c files",
+        ));
+    }
+    Ok(found)
 }
 
 /// The root directory of the first file, for display.
@@ -94,6 +89,25 @@ fn texts(roots: &[PathBuf], most: usize) -> Vec<Text> {
     texts.sort_by(|left, right| left.name.cmp(&right.name));
     texts.dedup_by(|left, right| left.name == right.name);
     texts
+}
+
+/// Makes up `most` texts, or as many as the size limit allows. They draw on a thousand words, so several texts add to
+/// each counter and each set.
+fn generated(most: usize) -> Vec<Text> {
+    const SYLLABLES: [&str; 10] = ["ba", "de", "fi", "go", "ku", "la", "me", "ni", "ro", "tu"];
+    const REPEATS: usize = 8;
+    let text = |file: usize| {
+        let line = |rank: usize| {
+            let word = [100, 10, 1].map(|place| SYLLABLES[(file + rank * rank) * rank / place % 10]).concat();
+            vec![word; rank * REPEATS].join(" ") + "\n"
+        };
+        let content: String = (1..=WORDS_PER_FILE).map(line).collect();
+        let words = frequent_words(&content);
+        Text { root: PathBuf::new(), name: format!("{file:05}.txt"), content: Bytes::from(content), words }
+    };
+    // All texts have the same size.
+    let fitting = ALL_BYTES_MAX as usize / text(0).content.len();
+    (0..most.clamp(1, fitting)).map(text).collect()
 }
 
 fn is_text(file: &Path) -> bool {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  start    three node processes on this machine
-//!  write    real files as strings, their word counts as counters, an inverted index as sets
+//!  write    text files as strings, their word counts as counters, an inverted index as sets
 //!  kill     one node with SIGKILL during the writes
 //!  restart  that node, still during the writes, and wait for the replicas to converge
 //!  read     every key from all owners and compare it with the acknowledged writes
@@ -65,7 +65,7 @@ pub async fn run(args: DemoArgs) -> Result<ExitCode, CliError> {
     // Install the handlers before starting any node, so that Ctrl-C cannot leave nodes running.
     let mut stop = StopSignals::listen()?;
     let stage = Stage::new();
-    stage.title("Tidewater: three nodes, real files, one node killed while it writes");
+    stage.title("Tidewater: three nodes, one of them killed while it writes");
     let texts = corpus::collect(&args.from, args.files as usize)?;
     let mut nodes = Nodes::open(&args).await?;
     let result = tokio::select! {
@@ -190,12 +190,11 @@ fn ports_are_free(spec: &ClusterSpec) -> bool {
 /// Runs the demo's phases. Returns true if the cluster converged, no write was lost and no request failed.
 async fn run_phases(stage: &Stage, nodes: &mut Nodes, texts: Vec<Text>) -> Result<bool, CliError> {
     let size: u64 = texts.iter().map(|text| text.content.len() as u64).sum();
-    stage.line(&format!(
-        "{} files, {}, from {}",
-        count(texts.len() as u64),
-        render::bytes(size),
-        corpus::source_of(&texts).display()
-    ));
+    let source = match corpus::source_of(&texts) {
+        root if root.as_os_str().is_empty() => "generated for the demo (--from takes your own files)".to_owned(),
+        root => format!("from {}", root.display()),
+    };
+    stage.line(&format!("{} files, {}, {source}", count(texts.len() as u64), render::bytes(size)));
 
     // --- start
     let act = stage.act("start", "three node processes, QUIC with mutual TLS, three owners of each key");
