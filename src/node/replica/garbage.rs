@@ -16,6 +16,7 @@ use crate::data::op::Key;
 use crate::data::path::{Component, Path, expiry_key, key_prefix, split_row_key};
 use crate::data::row::{Generation, Row, tally_is_live};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::types::needs::{Handling, Needs};
 use crate::storage::{Space, StoreError};
 
 /// One read passes about this much garbage outside the known ranges. It returns any further garbage, so that its own limit applies.
@@ -55,6 +56,15 @@ pub(crate) enum Omit {
     Removed,
     /// Also the members, fields and increments that have expired.
     Expired,
+}
+
+impl Omit {
+    /// Returns what the reads of an operation may leave out.
+    pub fn of(needs: Needs) -> Self {
+        let removes_nothing =
+            needs.is_read() || matches!(needs.handling, Handling::Increments | Handling::SetsExpiry { .. });
+        if removes_nothing { Self::Expired } else { Self::Removed }
+    }
 }
 
 /// What a read may leave out, and the time at which it evaluates expiry.
@@ -178,14 +188,6 @@ impl Clutter {
     pub fn add(&mut self, prefix: &[u8]) {
         if !self.by_prefix.contains_key(prefix) {
             self.keep(prefix.to_vec(), KeyGarbage::default());
-        }
-    }
-
-    /// Keeps what the scans of a read have learned.
-    pub fn put_back(&mut self, skips: Skips) {
-        if let Some(skipping) = skips.0 {
-            let Skipping { prefix, known, .. } = *skipping;
-            self.keep(prefix, known);
         }
     }
 
@@ -335,9 +337,25 @@ impl Replica {
         count >= self.thresholds.cluttered_rows
     }
 
-    /// Starts a read that skips garbage, if the key with this row-key prefix is cluttered. Without `wall_ms`, the time of the
-    /// key's last read applies. The caller must pass the result to [`Clutter::put_back`].
-    pub(super) fn skips(&mut self, overlay: &Overlay, prefix: &[u8], omit: Omit, wall_ms: Option<u64>) -> Skips {
+    /// Runs a read whose scans skip garbage if the key with this row-key prefix is cluttered. Without `wall_ms`, the time of
+    /// the key's last read applies. The known ranges outlast a failure of `read`, because a rehearsal fails at every cache miss.
+    pub(super) fn with_skips<T>(
+        &mut self,
+        overlay: &Overlay,
+        prefix: &[u8],
+        (omit, wall_ms): (Omit, Option<u64>),
+        read: impl FnOnce(&mut Self, &mut Skips) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let mut skips = self.take_skips(overlay, prefix, omit, wall_ms);
+        let result = read(self, &mut skips);
+        if let Some(skipping) = skips.0 {
+            let Skipping { prefix, known, .. } = *skipping;
+            self.clutter.keep(prefix, known);
+        }
+        result
+    }
+
+    fn take_skips(&mut self, overlay: &Overlay, prefix: &[u8], omit: Omit, wall_ms: Option<u64>) -> Skips {
         let is_discarding = || overlay.deleted_ranges(Space::Rows).next().is_some();
         let Some((prefix, mut known)) = self.clutter.take(prefix).filter(|_| !is_discarding()) else {
             return Skips::default();

@@ -56,9 +56,8 @@ impl Replica {
         {
             return Ok(false);
         }
-        let skips = self.skips(overlay, &prefix, Omit::Removed, None);
-        if skips.is_active() {
-            return self.has_more_unskipped(overlay, &prefix, skips, count, bytes_max);
+        if let Some(has_more) = self.has_more_unskipped(overlay, &prefix, (Omit::Removed, None), count, bytes_max)? {
+            return Ok(has_more);
         }
         let is_committed = !overlay.touches(Space::Rows, &prefix);
         if is_committed && self.objects.get(&prefix).is_some_and(|known| known.entries_min as usize > count) {
@@ -77,23 +76,27 @@ impl Replica {
         Ok(rows > count || bytes > bytes_max)
     }
 
-    /// Like [`Replica::has_more_entries`], without the garbage of a cluttered key.
+    /// Like [`Replica::has_more_entries`], without the garbage of a cluttered key. Returns `None` for any other key.
     pub(super) fn has_more_unskipped(
         &mut self,
         overlay: &Overlay,
         prefix: &[u8],
-        mut skips: Skips,
+        how: (Omit, Option<u64>),
         count: usize,
         bytes_max: usize,
-    ) -> Result<bool, StoreError> {
-        let (from, mut rows, mut bytes) = (component_start(prefix, Component::Field as u8), 0, 0);
-        skips.scan(overlay, &from, &after_components(prefix), |path, row| {
-            rows += 1;
-            bytes += prefix.len() + row_bytes(&path, &row);
-            Ok(rows <= count && bytes <= bytes_max)
-        })?;
-        self.clutter.put_back(skips);
-        Ok(rows > count || bytes > bytes_max)
+    ) -> Result<Option<bool>, StoreError> {
+        self.with_skips(overlay, prefix, how, |_, skips| {
+            if !skips.is_active() {
+                return Ok(None);
+            }
+            let (from, mut rows, mut bytes) = (component_start(prefix, Component::Field as u8), 0, 0);
+            skips.scan(overlay, &from, &after_components(prefix), |path, row| {
+                rows += 1;
+                bytes += prefix.len() + row_bytes(&path, &row);
+                Ok(rows <= count && bytes <= bytes_max)
+            })?;
+            Ok(Some(rows > count || bytes > bytes_max))
+        })
     }
 
     /// Returns a key's cached rows if the cache is current and the key has at most a register row (a string value).
@@ -211,9 +214,9 @@ impl Replica {
         let prefix = key_prefix(partition, key);
         let mask = self.mask_at(overlay, partition, &prefix)?;
         self.clutter.add(&prefix);
-        let mut skips = self.skips(overlay, &prefix, how.0, Some(how.1));
-        let mut rows = BTreeMap::from_iter(self.scan_scope(overlay, partition, &prefix, scope, mask, &mut skips)?);
-        self.clutter.put_back(skips);
+        let mut rows = self.with_skips(overlay, &prefix, (how.0, Some(how.1)), |replica, skips| {
+            replica.scan_scope(overlay, partition, &prefix, scope, mask, skips).map(BTreeMap::from_iter)
+        })?;
         self.add_dependencies(overlay, key, &mut rows)?;
         let mut rows = Vec::from_iter(rows);
         scope.cut(&mut rows);
@@ -365,22 +368,22 @@ impl Replica {
     ) -> Result<Vec<(Path, Row)>, StoreError> {
         let prefix = key_prefix(self.partition_of(key), key);
         let rest = Object::new(self.read_live(overlay, key, &Scope::Rest, (Omit::Removed, wall_ms))?);
-        let mut skips = self.skips(overlay, &prefix, Omit::Expired, Some(wall_ms));
-        let mut rules = if skips.is_active() { Rulebook::partial(rest) } else { Rulebook::whole(rest) };
-        let from = component_start(&prefix, Component::Field as u8);
-        let (mut visible, mut examined) = (Vec::new(), 0);
-        skips.scan(overlay, &from, &after_components(&prefix), |path, mut row| {
-            rules.cover(overlay, &prefix, [(&path, &row)])?;
-            if rules.known.path_is_visible(&path, &row, wall_ms) {
-                row.empty_fields();
-                visible.push((path, row));
-            }
-            examined += 1;
-            Ok(visible.len() < most && examined < examined_max)
-        })?;
-        self.clutter.put_back(skips);
-        rules.known.rows.extend(visible);
-        Ok(rules.known.rows.into_iter().collect())
+        self.with_skips(overlay, &prefix, (Omit::Expired, Some(wall_ms)), |_, skips| {
+            let mut rules = if skips.is_active() { Rulebook::partial(rest) } else { Rulebook::whole(rest) };
+            let from = component_start(&prefix, Component::Field as u8);
+            let (mut visible, mut examined) = (Vec::new(), 0);
+            skips.scan(overlay, &from, &after_components(&prefix), |path, mut row| {
+                rules.cover(overlay, &prefix, [(&path, &row)])?;
+                if rules.known.path_is_visible(&path, &row, wall_ms) {
+                    row.empty_fields();
+                    visible.push((path, row));
+                }
+                examined += 1;
+                Ok(visible.len() < most && examined < examined_max)
+            })?;
+            rules.known.rows.extend(visible);
+            Ok(rules.known.rows.into_iter().collect())
+        })
     }
 
     /// Reads a key that is known to have at most a register row (a string value), with one point lookup. `touched` is

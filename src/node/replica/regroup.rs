@@ -151,22 +151,24 @@ impl Replica {
         rules.current.cover_generations(overlay, prefix, pending.copy.as_ref().map(|copy| &copy.generation))?;
         if pending.needs_scan && self.planted != InjectedBug::IndexesNotRegrouped {
             let (overlay, from) = (&*overlay, component_start(prefix, Component::Counter as u8));
-            let mut skips = self.skips(overlay, prefix, Omit::Removed, None);
-            if !skips.is_active() {
-                rules.complete(overlay, prefix)?;
-            }
-            skips.scan(overlay, &from, &after_components(prefix), |path, row| {
-                rules.cover(overlay, prefix, [(&path, &row)])?;
-                let (current, committed) = (&rules.current.known, rules.committed());
-                successors.extend(row.unremoved_entries(&path).filter_map(|entry| successor_of(current, entry)));
-                if path.component >= Component::Field
-                    && row.entries(&path).any(|it| current.generation_of_entry(it) != committed.generation_of_entry(it))
-                {
-                    moved.push((row_key(prefix, &path), codec::encode(&row)));
+            self.with_skips(overlay, prefix, (Omit::Removed, None), |_, skips| {
+                if !skips.is_active() {
+                    rules.complete(overlay, prefix)?;
                 }
-                Ok(true)
+                skips.scan(overlay, &from, &after_components(prefix), |path, row| {
+                    rules.cover(overlay, prefix, [(&path, &row)])?;
+                    let (current, committed) = (&rules.current.known, rules.committed());
+                    successors.extend(row.unremoved_entries(&path).filter_map(|entry| successor_of(current, entry)));
+                    if path.component >= Component::Field
+                        && row
+                            .entries(&path)
+                            .any(|it| current.generation_of_entry(it) != committed.generation_of_entry(it))
+                    {
+                        moved.push((row_key(prefix, &path), codec::encode(&row)));
+                    }
+                    Ok(true)
+                })
             })?;
-            self.clutter.put_back(skips);
             if self.shows_clutter(rules.current.known.rows.iter(), now.wall_ms) {
                 self.clutter.add(prefix);
             }

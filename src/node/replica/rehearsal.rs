@@ -64,17 +64,16 @@ impl Replica {
             return Ok(());
         }
         let as_of = self.as_of(overlay, now, self.partition_of(key))?;
+        let how = (Omit::of(needs), now.wall_ms);
         match walk {
             Some(_) if needs.is_read() && self.answer_directly(overlay, key, operation, as_of)?.is_some() => {}
-            Some(walk) => self.rehearse_walk(overlay, key, walk, now.wall_ms)?,
+            Some(walk) => self.rehearse_walk(overlay, key, walk, how)?,
             None if self.is_held_whole(&prefix) && !self.is_cluttered(key) => {}
             None if needs.replaces() && !needs.has_pre_read() && self.is_plain_text(overlay, key)? => return Ok(()),
             // A larger key is refused, or deleted in pages.
             None if needs.handling == Handling::DeletesAll
                 && self.has_more_entries(overlay, key, deleted_max, ENTRIES_BYTES_MAX)? => {}
-            None => {
-                drop(self.read_live(overlay, key, &operation.scope(Reach::default()), (Omit::Removed, now.wall_ms))?)
-            }
+            None => drop(self.read_live(overlay, key, &operation.scope(Reach::default()), how)?),
         }
         if !needs.is_read() && needs.rows.are_scored() {
             self.has_sorted_member(overlay, key)?;
@@ -82,12 +81,18 @@ impl Replica {
         if needs.is_read() { Ok(()) } else { self.rehearse_type(overlay, key, &prefix) }
     }
 
-    fn rehearse_walk(&mut self, overlay: &Overlay, key: &Key, mut walk: Walk, wall_ms: u64) -> Result<(), StoreError> {
+    fn rehearse_walk(
+        &mut self,
+        overlay: &Overlay,
+        key: &Key,
+        mut walk: Walk,
+        how @ (_, wall_ms): Abridgement,
+    ) -> Result<(), StoreError> {
         walk.start(|rows| self.has_more_entries(overlay, key, rows, PAGE_BYTES))?;
         let mut count = 0;
         for _ in 0..PHASES_MAX {
             let scope = walk.scope();
-            let mut rows = Object::new(self.read_live(overlay, key, &scope, (Omit::Removed, wall_ms))?);
+            let mut rows = Object::new(self.read_live(overlay, key, &scope, how)?);
             count += rows.rows.len();
             if walk.reads_window() {
                 let Some(agreed) = walk.compare(vec![rows], &[]) else { continue };

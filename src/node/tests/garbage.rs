@@ -40,8 +40,7 @@ fn window(cluster: &mut Cluster, (write, read): &(Op, Op), mode: Mode) -> (Reply
     result
 }
 
-fn assert_steady_cost(commands: &(Op, Op), mode: Mode) {
-    let mut cluster = Cluster::new();
+fn assert_steady_cost(mut cluster: Cluster, commands: &(Op, Op), mode: Mode) {
     cluster.isolate(Some(2));
     let (value, _) = window(&mut cluster, commands, mode);
     let [early, late] = [150, 250].map(|windows| {
@@ -61,17 +60,25 @@ fn limiters() -> Vec<(Op, Op)> {
 
 #[test]
 fn expired_windows_cost_a_key_of_any_type_no_reads() {
-    limiters().iter().for_each(|commands| assert_steady_cost(commands, Mode::Plain));
+    limiters().iter().for_each(|commands| assert_steady_cost(Cluster::new(), commands, Mode::Plain));
 }
 
 #[test]
 fn expired_windows_cost_a_serial_key_no_reads() {
-    limiters().iter().for_each(|commands| assert_steady_cost(commands, Mode::Serial));
+    limiters().iter().for_each(|commands| assert_steady_cost(Cluster::new(), commands, Mode::Serial));
 }
 
 #[test]
 fn expired_windows_cost_a_retry_no_reads() {
-    typed_writes().iter().for_each(|commands| assert_steady_cost(commands, Mode::Retried));
+    typed_writes().iter().for_each(|commands| assert_steady_cost(Cluster::new(), commands, Mode::Retried));
+}
+
+/// A rehearsal must skip what the real read skips, and its cache miss must not discard the known ranges.
+#[test]
+fn expired_windows_cost_a_rehearsal_no_reads() {
+    for commands in limiters() {
+        assert_steady_cost(Cluster { rehearses: true, ..Cluster::new() }, &commands, Mode::Plain);
+    }
 }
 
 /// Returns a cluster without node 2, in which `k` has the counter `kept` and 300 removed ones.

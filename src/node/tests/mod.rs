@@ -99,6 +99,8 @@ pub(super) struct Counting {
     /// Each counts once, because the engine then caches its range.
     tombstones: RefCell<BTreeSet<Vec<u8>>>,
     stepped_over: Cell<usize>,
+    /// True if every scan of a rehearsal misses the cache.
+    is_cold: Cell<bool>,
 }
 
 impl Counting {
@@ -143,6 +145,10 @@ impl Storage for Counting {
         })?;
         self.step_over(space, &start, to);
         Ok(())
+    }
+
+    fn scan_cached(&self, range: &storage::Extent, visit: Visitor) -> Result<bool, StoreError> {
+        if self.is_cold.get() { Ok(false) } else { range.scan(self, visit).map(|()| true) }
     }
 
     fn commit(&self, batch: &Batch, sync: bool) -> Result<(), StoreError> {
@@ -199,6 +205,8 @@ struct Cluster {
     full: BTreeSet<usize>,
     /// True if every node refuses forwarded requests, so that their senders coordinate them.
     refuses_forwards: bool,
+    /// True if each event is rehearsed as a host's lane does after a start: with a cold cache, and again after the load.
+    rehearses: bool,
     /// False if all background messages are lost, so that no owner catches up.
     repairs: bool,
     /// The staging area of the worker threads, and how long each of their jobs takes. Without it, no snapshot is copied.
@@ -303,6 +311,7 @@ impl Cluster {
             newest_first: false,
             full: BTreeSet::new(),
             refuses_forwards: false,
+            rehearses: false,
             repairs: true,
             worker: None,
             compares_ids: false,
@@ -369,6 +378,12 @@ impl Cluster {
         let (mut overlay, mut out) = (Overlay::new(store as &dyn Storage), Effects::new(shard.epoch()));
         shard.begin(now);
         shard.has_room = !self.full.contains(&node);
+        if let Some(event) = event.as_ref().filter(|_| self.rehearses) {
+            for is_cold in [true, false] {
+                store.is_cold.set(is_cold);
+                overlay.rehearse(|cached| shard.rehearse_event(now, event, cached));
+            }
+        }
         match event {
             Some(Event::Peer(received)) if !shard.admits(received.from, received.epoch, &received.message) => {}
             Some(Event::Peer(received)) if !shard.has_room && received.message.grows() => {}

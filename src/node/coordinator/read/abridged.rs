@@ -29,9 +29,7 @@ const UNSHARED_MAX: u64 = 1_024;
 /// Returns what the request's reads may leave out.
 #[inline]
 pub(super) fn abridgement(cx: &RequestContext, running: &InFlightRequest) -> Abridgement {
-    let removes_nothing =
-        running.needs.is_read() || matches!(running.needs.handling, Handling::Increments | Handling::SetsExpiry { .. });
-    (if removes_nothing { Omit::Expired } else { Omit::Removed }, cx.now.wall_ms)
+    (Omit::of(running.needs), cx.now.wall_ms)
 }
 
 /// Reads the local rows of a cluttered key, with the garbage that this request needs.

@@ -218,8 +218,8 @@ impl Replica {
         }
         let prefix = key_prefix(partition, key);
         let cached = self.count_cache.take(&prefix, of);
-        let skips = self.skips(overlay, &prefix, Omit::Expired, Some(as_of.wall_ms));
-        if skips.is_active() && !self.has_more_unskipped(overlay, &prefix, skips, small, PAGE_BYTES)? {
+        let how = (Omit::Expired, Some(as_of.wall_ms));
+        if self.has_more_unskipped(overlay, &prefix, how, small, PAGE_BYTES)? == Some(false) {
             return Ok(Counted::Unknown);
         }
         let mut count = match cached {

@@ -239,17 +239,17 @@ impl Replica {
             |removes| Pass { removes, from: component_start(&prefix, Component::Flag as u8), has_entries: false };
         let Pass { removes, from, mut has_entries } = pass.unwrap_or_else(|| start(false));
         let (mut rows, mut bytes, mut next) = (Vec::new(), 0, None);
-        let mut skips = self.skips(overlay, &prefix, Omit::Removed, None);
-        skips.scan(overlay, &from, &after_components(&prefix), |path, row| {
-            if rows.len() >= ROWS_MAX || bytes >= BYTES_MAX {
-                next = Some(row_key(&prefix, &path));
-            } else {
-                bytes += prefix.len() + row_bytes(&path, &row);
-                rows.push((path, row));
-            }
-            Ok(next.is_none())
+        self.with_skips(overlay, &prefix, (Omit::Removed, None), |_, skips| {
+            skips.scan(overlay, &from, &after_components(&prefix), |path, row| {
+                if rows.len() >= ROWS_MAX || bytes >= BYTES_MAX {
+                    next = Some(row_key(&prefix, &path));
+                } else {
+                    bytes += prefix.len() + row_bytes(&path, &row);
+                    rows.push((path, row));
+                }
+                Ok(next.is_none())
+            })
         })?;
-        self.clutter.put_back(skips);
         let (mut effects, mut resets, mut traced) = (Vec::new(), Vec::new(), 0);
         let mut rules = Rulebook::partial(Default::default());
         rules.cover_generations(overlay, &prefix, [&generation])?;

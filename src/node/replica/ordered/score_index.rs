@@ -197,9 +197,12 @@ impl Replica {
         let may_count = paths.iter().any(|path| path.component.counts())
             || self.known_mask(overlay, prefix).is_none_or(|mask| mask.has_any(&FIELD_COMPONENTS[1..]));
         let changes_retry = paths.iter().any(|path| path.component == Component::FieldRetry);
-        let mut skips = if changes_retry { Skips::default() } else { self.skips(overlay, prefix, Omit::Removed, None) };
-        let mut object = member_rows(overlay, &mut skips, prefix, field, may_count)?;
-        self.clutter.put_back(skips);
+        let read = |skips: &mut Skips| member_rows(overlay, skips, prefix, field, may_count);
+        let mut object = if changes_retry {
+            read(&mut Skips::default())?
+        } else {
+            self.with_skips(overlay, prefix, (Omit::Removed, None), |_, skips| read(skips))?
+        };
         if self.shows_clutter(object.rows.iter(), 0) {
             self.clutter.add(prefix);
         }

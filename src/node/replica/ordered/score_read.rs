@@ -76,13 +76,14 @@ impl Replica {
             positions.retain(|position| !unsure.contains(&sorted::field(&position.member)));
         }
         let may_count = self.mask(overlay, key)?.has_any(&FIELD_COMPONENTS[1..]);
-        let mut skips = self.skips(overlay, &prefix, Omit::Removed, None);
-        for field in &unsure {
-            let rows = member_rows(overlay, &mut skips, &prefix, field, may_count)?;
-            rules.cover(overlay, &prefix, &rows.rows)?;
-            positions.extend(position_without(&rules.known.regrouped(rows), field, &expired));
-        }
-        self.clutter.put_back(skips);
+        self.with_skips(overlay, &prefix, (Omit::Removed, None), |_, skips| {
+            for field in &unsure {
+                let rows = member_rows(overlay, skips, &prefix, field, may_count)?;
+                rules.cover(overlay, &prefix, &rows.rows)?;
+                positions.extend(position_without(&rules.known.regrouped(rows), field, &expired));
+            }
+            Ok(())
+        })?;
         let mut end = window.earliest(ends.into_iter());
         positions.retain(|position| window.contains(position, end.as_ref()));
         window.sort(&mut positions);
