@@ -11,7 +11,7 @@ use crate::transfer::import::sources::walk;
 const FILE_BYTES_MAX: u64 = 256 << 10;
 /// The size limit of the corpus, which stays in memory for the final comparison.
 const ALL_BYTES_MAX: u64 = 128 << 20;
-/// The demo passes over a default directory with fewer files.
+/// The demo ignores a default directory with fewer files, unless `--files` asks for fewer.
 const FILES_MIN: usize = 20;
 const ENDINGS: [&str; 5] = ["rs", "md", "toml", "txt", "c"];
 /// The number of most frequent words that are counted and indexed for each file.

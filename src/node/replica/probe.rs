@@ -26,6 +26,7 @@ const ROW_OVERHEAD_BYTES: usize = 48;
 const ROWS_MAX: usize = 4 * GLANCE;
 
 /// The part of one key's counter rows that probes have already scanned.
+#[derive(Clone)]
 struct Bookmark {
     /// The row key at which the scan continues.
     end: Vec<u8>,
@@ -71,6 +72,7 @@ impl Bookmarks {
     }
 
     fn insert(&mut self, prefix: &[u8], bookmark: Bookmark) {
+        self.take(prefix);
         self.bytes += bookmark.bytes();
         while self.bytes > BYTES_MAX
             && let Some((_, evicted)) = self.by_prefix.pop_first()
@@ -93,7 +95,8 @@ impl Replica {
     ) -> Result<Vec<(Path, Row)>, StoreError> {
         let start = component_start(prefix, Component::FieldCounter as u8);
         let end = component_start(prefix, Component::FieldCounter as u8 + 1);
-        let known = self.bookmarks.take(prefix);
+        // A rehearsal fails at a cache miss, so the probe works on a copy, which only a success keeps.
+        let known = self.bookmarks.by_prefix.get(prefix).cloned();
         let was_known = known.is_some();
         let mut bookmark = known.unwrap_or_else(|| Bookmark { end: start.clone(), rows: BTreeSet::new() });
         overlay.written_keys(Space::Rows, &start).for_each(|at| bookmark.add(at));

@@ -99,8 +99,8 @@ pub(super) struct Counting {
     /// Each counts once, because the engine then caches its range.
     tombstones: RefCell<BTreeSet<Vec<u8>>>,
     stepped_over: Cell<usize>,
-    /// True if every scan of a rehearsal misses the cache.
-    is_cold: Cell<bool>,
+    /// The lookups and scans of a rehearsal that succeed before the cache misses. With `None`, it never does.
+    hits_left: Cell<Option<usize>>,
 }
 
 impl Counting {
@@ -147,8 +147,12 @@ impl Storage for Counting {
         Ok(())
     }
 
+    fn is_cached(&self, _: &storage::Extent) -> bool {
+        self.hits_left.replace(self.hits_left.get().map(|left| left.saturating_sub(1))) != Some(0)
+    }
+
     fn scan_cached(&self, range: &storage::Extent, visit: Visitor) -> Result<bool, StoreError> {
-        if self.is_cold.get() { Ok(false) } else { range.scan(self, visit).map(|()| true) }
+        if self.is_cached(range) { range.scan(self, visit).map(|()| true) } else { Ok(false) }
     }
 
     fn commit(&self, batch: &Batch, sync: bool) -> Result<(), StoreError> {
@@ -205,7 +209,7 @@ struct Cluster {
     full: BTreeSet<usize>,
     /// True if every node refuses forwarded requests, so that their senders coordinate them.
     refuses_forwards: bool,
-    /// True if each event is rehearsed as a host's lane does after a start: with a cold cache, and again after the load.
+    /// True if each event is rehearsed as on a cold cache: the first rounds miss, each at a later read than the last.
     rehearses: bool,
     /// False if all background messages are lost, so that no owner catches up.
     repairs: bool,
@@ -379,9 +383,14 @@ impl Cluster {
         shard.begin(now);
         shard.has_room = !self.full.contains(&node);
         if let Some(event) = event.as_ref().filter(|_| self.rehearses) {
-            for is_cold in [true, false] {
-                store.is_cold.set(is_cold);
-                overlay.rehearse(|cached| shard.rehearse_event(now, event, cached));
+            // Only the reads of the last round count.
+            let before = store.read.get();
+            for hits in (0..4).map(Some).chain([None]) {
+                store.read.set(before);
+                store.hits_left.set(hits);
+                if overlay.rehearse(|cached| shard.rehearse_event(now, event, cached)).is_empty() {
+                    break;
+                }
             }
         }
         match event {

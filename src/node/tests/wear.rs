@@ -218,6 +218,10 @@ fn removed_counters_cost_later_commands_nothing() {
             let reads = cluster.take_reads();
             assert!(reads < 100, "{op:?} read {reads} entries");
         }
+        cluster.rehearses = true;
+        cluster.run(0, "k", Op::Exists);
+        let reads = cluster.take_reads();
+        assert!(reads < 200, "a probe and its rehearsal read {reads} entries after a cache miss");
         assert_eq!(cluster.run(0, "k", Op::Deadline), expiry, "the new entries expire with the old one");
         cluster.run(0, "k", Op::Delete);
         assert_eq!(cluster.run(0, "k", Op::Exists), Reply::Bool(false));
