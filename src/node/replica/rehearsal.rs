@@ -4,6 +4,7 @@
 //! caches, so the input still gets the same result, and waits for any row that was left out.
 
 use super::bulk_removal::stored_rows;
+use super::cache::counts::Counted;
 use super::cache::object_cache::{Held, Objects};
 use super::garbage::{Abridgement, Omit};
 use super::keys::log_key;
@@ -15,6 +16,7 @@ use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::operation::Operation;
 use crate::data::path::{Component, KeyPrefix, Path, key_prefix, lookup_key, row_key};
+use crate::data::types::Type;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::types::facts::Reach;
 use crate::node::types::needs::Handling;
@@ -48,6 +50,21 @@ impl Replica {
         result
     }
 
+    /// Reads what [`Replica::count`] needs for a key with a cached count. Returns true if that count answers the request.
+    pub(crate) fn rehearse_count(
+        &mut self,
+        overlay: &Overlay,
+        now: Now,
+        (key, own): (&Key, Type),
+        entries_max: usize,
+    ) -> Result<bool, StoreError> {
+        if !self.prefix_to_rehearse(key).is_some_and(|prefix| self.count_cache.has(&prefix, own)) {
+            return Ok(false);
+        }
+        let as_of = self.as_of(overlay, now, self.partition_of(key))?;
+        Ok(matches!(self.count(overlay, key, own, as_of, entries_max)?, Counted::Entries(_)))
+    }
+
     /// Reads what the coordinator of a valid operation reads from its own replica. It deletes at most `deleted_max` entries at once.
     pub(crate) fn rehearse_operation(
         &mut self,
@@ -58,9 +75,7 @@ impl Replica {
     ) -> Result<(), StoreError> {
         let Some(prefix) = self.prefix_to_rehearse(key) else { return Ok(()) };
         let (needs, walk) = (operation.needs(), operation.walk(limits));
-        if needs.handling == Handling::Counts && self.count_cache.has(&prefix)
-            || walk.is_some() && self.planted == InjectedBug::WalksUnrehearsed
-        {
+        if walk.is_some() && self.planted == InjectedBug::WalksUnrehearsed {
             return Ok(());
         }
         let as_of = self.as_of(overlay, now, self.partition_of(key))?;

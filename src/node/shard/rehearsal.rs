@@ -7,11 +7,13 @@ use super::dispatch::requested_abridgement;
 use crate::data::clock::Now;
 use crate::data::id::Partition;
 use crate::data::op::{Key, Op, Request};
+use crate::node::coordinator::read::count::may_count_locally;
 use crate::node::event::Event;
 use crate::node::repair::pulls::row_page_bytes;
 use crate::node::replica::sync::digest::piece_extent;
 use crate::node::replica::sync::row_digests::compared_extent;
 use crate::node::replica::{Overlay, Replica};
+use crate::node::types::needs::{Handling, OwnRows};
 use crate::node::types::walk::WalkLimits;
 use crate::storage::StoreError;
 use crate::wire::carriers::op::Decoded;
@@ -41,17 +43,19 @@ impl Shard {
     ) -> Result<(), StoreError> {
         let Ok((decoded, action)) = Decoded::open(&request.op) else { return Ok(()) };
         let Some(Action::Bundle(bundle)) = action.as_deref() else {
-            return self.rehearse_op(now, &request.key, (&request.op, &decoded), overlay);
+            return self.rehearse_op(now, request, &request.key, (&request.op, &decoded), overlay);
         };
         // A script's commands are unknown, so only the strings and the first rows of its keys are read.
         let get = Op::Get;
         let ops = bundle.work.commands().iter().map(|command| &command.op).chain(std::iter::repeat(&get));
-        all(bundle.work.keys().zip(ops).map(|(key, op)| self.rehearse_op(now, key, (op, &Decoded::new(op)), overlay)))
+        let commands = bundle.work.keys().zip(ops);
+        all(commands.map(|(key, op)| self.rehearse_op(now, request, key, (op, &Decoded::new(op)), overlay)))
     }
 
     fn rehearse_op(
         &mut self,
         now: Now,
+        request: &Request,
         key: &Key,
         (op, decoded): (&Op, &Decoded),
         overlay: &Overlay,
@@ -62,10 +66,17 @@ impl Shard {
         if decoded.check(op, self.view.version()).is_err() || operation.check(&self.options).is_err() {
             return Ok(());
         }
+        let (needs, entries_max) = (operation.needs(), self.options.entries_max);
+        if let (Handling::Counts, OwnRows::Of(own)) = (needs.handling, needs.rows)
+            && may_count_locally(&self.view, self.options.me, self.replica.partition_of(key), &request.consistency)
+            && self.replica.counting_once(None, |it| it.rehearse_count(overlay, now, (key, own), entries_max))?
+        {
+            return Ok(());
+        }
         let rows = self
             .replica
             .counting_once(Some(key), |replica| replica.rehearse_operation(overlay, now, (key, operation), limits));
-        if operation.needs().is_read() {
+        if needs.is_read() {
             rows
         } else {
             rows.and(self.replica.rehearse_log_entry(overlay, key, self.replica.incarnation))

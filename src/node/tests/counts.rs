@@ -61,6 +61,34 @@ fn a_count_follows_additions_removals_and_expiry_without_reading_the_entries() {
     }
 }
 
+/// Returns the reply to a count at the second node, and the entries that its rehearsal has read.
+fn rehearsed(cluster: &mut Cluster, count: &Op) -> (Reply, usize) {
+    let [_, (reply, plain), (_, both)] = [false, false, true].map(|rehearses| {
+        cluster.rehearses = rehearses;
+        cluster.take_reads();
+        (cluster.run(1, "k", count.clone()), cluster.take_reads())
+    });
+    cluster.rehearses = false;
+    (reply, both.saturating_sub(plain))
+}
+
+#[test]
+fn a_rehearsal_keeps_the_cached_count_and_reads_rows_only_if_that_count_cannot_answer() {
+    for (add, _, count) in collections() {
+        let mut cluster = Cluster::new();
+        cluster.run(0, "k", add(names(0..1_000)));
+        let (reply, reads) = rehearsed(&mut cluster, &count);
+        assert!(reply == Reply::Integer(1_000) && reads < 20, "{reply:?} after {reads} reads");
+
+        // A cached count of 0 does not show the key's data type.
+        let at_ms = Some(cluster.now.wall_ms + 500);
+        cluster.run(0, "k", Op::SetDeadline { at_ms, condition: DeadlineCondition::Always });
+        cluster.tick(500);
+        let (reply, reads) = rehearsed(&mut cluster, &count);
+        assert!(reply == Reply::Integer(0) && reads > 0, "{reply:?} after {reads} reads");
+    }
+}
+
 #[test]
 fn a_field_with_a_value_and_increments_counts_once() {
     let [_, (add, remove, count), _] = collections();

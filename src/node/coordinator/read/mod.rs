@@ -10,7 +10,7 @@
 
 mod abridged;
 mod circle;
-mod count;
+pub(crate) mod count;
 pub(super) mod decision;
 mod emptying;
 pub(super) mod finish;

@@ -27,6 +27,8 @@ use crate::wire::message::{Collection, PAGE_BYTES, Scope};
 /// The memory limit of one shard's [`CountCache`], and the allowance for each besides its key.
 const BYTES_MAX: usize = 4 << 20;
 const COUNT_BYTES: usize = 256;
+/// A collection with at most this many rows is cheaper to read than to keep a count of.
+const READ_ROWS_MAX: usize = 32;
 /// One step of a first count reads this many entries.
 const STEP_ENTRIES: u32 = 4_096;
 /// A key whose entries have more combinations of TTL generations than this gets no cached count.
@@ -34,10 +36,11 @@ const GROUPS_MAX: usize = 64;
 
 /// The result of [`Replica::count`].
 pub(crate) enum Counted {
+    /// The key has at least one entry.
     Entries(u64),
     /// The first count has read one more page.
     Unfinished,
-    /// The caller must read the rows.
+    /// The caller must read the rows. A key without entries needs that too, because it may hold another data type.
     Unknown,
 }
 
@@ -63,6 +66,10 @@ pub(in crate::node::replica) struct CountCache {
 /// Returns the member or field to which a row belongs.
 fn name_of(path: &Path) -> Bytes {
     path.field().unwrap_or_else(|| path.member.clone())
+}
+
+fn collection_of(own: Type) -> Collection {
+    if own == Type::Set { Collection::Members } else { Collection::Fields }
 }
 
 impl CachedCount {
@@ -160,9 +167,13 @@ impl CachedCount {
 }
 
 impl CountCache {
-    /// Returns true if a count of the key with this row-key prefix is complete.
-    pub fn has(&self, prefix: &[u8]) -> bool {
-        self.by_prefix.iter().any(|all| all.get(prefix).is_some_and(|count| count.cursor.is_none()))
+    /// Returns true if the key with this row-key prefix has a complete count for the data type `own`.
+    pub fn has(&self, prefix: &[u8], own: Type) -> bool {
+        self.get(prefix, collection_of(own)).is_some_and(|count| count.cursor.is_none())
+    }
+
+    fn get(&self, prefix: &[u8], of: Collection) -> Option<&CachedCount> {
+        self.by_prefix[of as usize].get(prefix)
     }
 
     fn take(&mut self, prefix: &[u8], of: Collection) -> Option<CachedCount> {
@@ -201,34 +212,37 @@ impl CountCache {
 }
 
 impl Replica {
-    /// Counts the live entries of the data type `own` in a key that has more than `small` rows.
+    /// Counts the live entries of the data type `own` in a key that is not small. One read returns at most `entries_max` entries.
+    ///
+    /// A failed read leaves the cached count as it was, because a rehearsal's reads fail whenever the store's cache misses.
     pub(crate) fn count(
         &mut self,
         overlay: &Overlay,
         key: &Key,
         own: Type,
         as_of: AsOf,
-        small: usize,
+        entries_max: usize,
     ) -> Result<Counted, StoreError> {
-        let (partition, of) =
-            (self.partition_of(key), if own == Type::Set { Collection::Members } else { Collection::Fields });
+        let (partition, of, small) = (self.partition_of(key), collection_of(own), READ_ROWS_MAX.min(entries_max / 2));
         if self.complete_context(overlay, partition)?.is_none() || overlay.deleted_ranges(Space::Rows).next().is_some()
         {
             return Ok(Counted::Unknown);
         }
         let prefix = key_prefix(partition, key);
-        let cached = self.count_cache.take(&prefix, of);
         let how = (Omit::Expired, Some(as_of.wall_ms));
         if self.has_more_unskipped(overlay, &prefix, how, small, PAGE_BYTES)? == Some(false) {
+            self.count_cache.take(&prefix, of);
             return Ok(Counted::Unknown);
         }
-        let mut count = match cached {
+        let mut count = match self.count_cache.get(&prefix, of).cloned() {
             Some(count) => count,
             None if !self.has_more_entries(overlay, key, small, PAGE_BYTES)? => return Ok(Counted::Unknown),
             None => CachedCount { cursor: Some(0), groups: BTreeMap::new(), has_counters: false, last_use: 0 },
         };
         let mut rules = self.rules(overlay, &prefix)?;
-        if !count.advance(overlay, &prefix, of, &mut rules)? {
+        let is_described = count.advance(overlay, &prefix, of, &mut rules)?;
+        self.count_cache.take(&prefix, of);
+        if !is_described {
             return Ok(Counted::Unknown);
         }
         self.count_cache.uses += 1;
@@ -246,7 +260,10 @@ impl Replica {
             generations.iter().any(|generation| expiries.is_alive(*generation, None, as_of.wall_ms))
         };
         let live = count.groups.iter().filter(|((kind, generations), _)| *kind == own && is_live(generations));
-        Ok(Counted::Entries(live.map(|(_, count)| count).sum()))
+        Ok(match live.map(|(_, count)| count).sum() {
+            0 => Counted::Unknown,
+            entries => Counted::Entries(entries),
+        })
     }
 
     /// Keeps the cached counts in step with the batch's rows. Call this once per batch, just before the commit.
