@@ -25,6 +25,10 @@ pub(super) struct Countdown {
     counted: BTreeMap<NodeId, (u64, u64)>,
 }
 
+fn recorded_us(record: &Record, node: &NodeId) -> u64 {
+    record.attendance.downtimes.get(node).copied().unwrap_or(0)
+}
+
 impl Control {
     /// Sets the downtime after which a member is fenced. 0 disables fencing.
     pub(crate) fn with_horizon(mut self, horizon_us: u64) -> Self {
@@ -47,7 +51,7 @@ impl Control {
         let Some(own) = self.roll.observation(self.me, self.ticks) else { return };
         let has_majority = record.voters().filter(|node| self.up.contains(node)).count() * 2 > record.voters().count();
         let counts = has_majority && self.observations().all(|observation| observation.is_some());
-        let recorded = |node: &NodeId| record.attendance.downtimes.get(node).copied().unwrap_or(0);
+        let recorded = |node: &NodeId| recorded_us(record, node);
         let is_due = |node: &NodeId| {
             !self.is_reached(*node)
                 && recorded(node) < self.countdown.horizon_us
@@ -65,8 +69,10 @@ impl Control {
         let (record, Countdown { horizon_us, counted }) = (&self.state.record, &self.countdown);
         let step_us = (horizon_us / STEPS).clamp(STEP_US_MIN, STEP_US_MAX);
         let mut downtimes = record.attendance.downtimes.clone();
-        if counted.values().any(|(before_us, since_us)| *since_us >= step_us.min(horizon_us - before_us)) {
-            downtimes.extend(counted.iter().map(|(node, (before_us, since_us))| (*node, before_us + since_us)));
+        // A record that has arrived since the last tick may hold a count already.
+        let unrecorded = || counted.iter().filter(|(node, (before_us, _))| *before_us == recorded_us(record, node));
+        if unrecorded().any(|(_, (before_us, since_us))| *since_us >= step_us.min(horizon_us - before_us)) {
+            downtimes.extend(unrecorded().map(|(node, (before_us, since_us))| (*node, before_us + since_us)));
         }
         downtimes.retain(|node, _| record.is_active(*node) && !self.is_reached(*node));
         (downtimes != record.attendance.downtimes).then(|| record.with_downtimes(downtimes))

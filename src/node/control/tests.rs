@@ -428,6 +428,17 @@ fn downtime_of_c(cluster: &Cluster) -> u64 {
 }
 
 #[test]
+fn each_epoch_of_a_countdown_records_a_whole_step_however_long_its_vote_takes() {
+    for delay_us in [0, TICK_US, 3 * TICK_US] {
+        let mut cluster = Cluster { horizon_us: 64_000_000, delay_us, ..Cluster::default() };
+        ["a", "b"].into_iter().for_each(|name| cluster.start(name, voter(), false));
+        cluster.run();
+        let epochs = cluster.state("a").record.epoch - voter().record.epoch;
+        assert!(epochs >= 3 && downtime_of_c(&cluster) == 4 * epochs, "{epochs} epochs at a delay of {delay_us} us");
+    }
+}
+
+#[test]
 fn a_downtime_counts_only_while_a_majority_runs_and_ends_when_the_member_returns() {
     let mut cluster = Cluster { horizon_us: 64_000_000, ..Cluster::default() };
     cluster.start("a", voter(), false);
