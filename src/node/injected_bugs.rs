@@ -313,6 +313,7 @@ injected_bugs! {
     ReturningMembersTrusted = 735, "returning_members_trusted": "a member that was absent catches up on its listed partitions";
     DamagedRowsDropped = 737, "damaged_rows_dropped": "a damaged partition goes together with its causal context";
     ConsentsNotAwaited = 736, "consents_not_awaited": "a record fences a member only if every other member consents";
+    SerialPoliciesIgnored = 738, "serial_policies_ignored": "a member runs each request under a serial policy as a serial one";
 }
 
 // The former name, kept so that existing programs still compile.

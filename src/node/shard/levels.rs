@@ -12,6 +12,7 @@ use crate::node::coordinator::unit::bundle::Interpreter;
 use crate::node::coordinator::{Attachment, Origin};
 use crate::node::effects::Effects;
 use crate::node::event::ClientRequest;
+use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{RequestTicket, Traffic};
 use crate::node::replica::Overlay;
 use crate::node::shortcuts::Shortcuts;
@@ -58,7 +59,9 @@ impl Shard {
     ) -> Result<(), StoreError> {
         let ClientRequest { ticket, sole, .. } = call;
         let mut attachment = Attachment::None;
-        if call.terms.is_some() || self.view.is_serial(&call.request.key) {
+        let has_policy =
+            self.view.is_serial(&call.request.key) && self.options.planted != InjectedBug::SerialPoliciesIgnored;
+        if call.terms.is_some() || has_policy {
             match self.is_serial(now, &call.request, call.terms.as_deref().unwrap_or(&Terms::default())) {
                 Err(error) => {
                     refuse_terms(ticket, error, out);

@@ -14,6 +14,7 @@ use crate::ring::capability::Capability;
 use crate::ring::view::View;
 use crate::sim::check::proofs;
 use crate::sim::check::votes::Votes;
+use crate::sim::exemption::Exemption;
 use crate::sim::level_load::{self, PlannedRequest, SERIAL_KEYS, Script};
 use crate::sim::load;
 use crate::sim::policy_load::{self, Wish};
@@ -71,6 +72,8 @@ pub(crate) struct Levels {
     pub serial_writes: BTreeSet<OpId>,
     /// The proofs of the replies that are on their way, by ticket.
     pub(super) proofs: BTreeMap<u64, Proof>,
+    /// The tickets of the replies that the checkers take for lost, because they come from [outside](World::is_from_outside).
+    void: BTreeSet<u64>,
     /// In some runs, the number of entries beyond which a session token folds.
     pub(super) token_entries: Option<usize>,
     /// The earliest time of the next fault that is aimed at a leader.
@@ -88,6 +91,7 @@ impl Levels {
             votes: Votes::default(),
             serial_writes: BTreeSet::new(),
             proofs: BTreeMap::new(),
+            void: BTreeSet::new(),
             token_entries: random.chance(400_000).then_some(1),
             ambush_us: random.between(500_000, 3_000_000),
             net: random.fork("net"),
@@ -214,12 +218,28 @@ impl World {
         has_run.then_some(Evaluated { result, unchanged, proof, at_us: self.now_us })
     }
 
+    /// Returns true if a policy makes a call serial, but node `at` has learned neither that policy nor its own eviction.
+    fn is_from_outside(&self, at: usize, number: usize) -> bool {
+        let (level, key) = (&self.levels.calls[&number], &self.history.calls[number].request.key);
+        let view = self.view_of_shard(at, self.partition_of(key));
+        let mut later = self.moves.iter().flat_map(|moves| moves.epochs.range(view.epoch() + 1..));
+        level.is_serial
+            && level.terms.serial.is_none()
+            && !view.is_serial(key)
+            && later.any(|(_, decided)| decided.record.evicted.contains(&self.nodes[at].id))
+    }
+
     /// Checks and records a reply that node `at` is sending.
     pub(super) fn note_level_reply(&mut self, at: usize, ticket: u64, admitted_us: u64, response: &Response) {
         let number = (ticket >> 8) as usize;
         let Some(call) = self.levels.calls.get(&number) else { return };
         let evaluated = self.evaluated(ticket, response);
         self.trace.line(|| format!("{:>10} call {number} gets {:?}", self.now_us, self.levels.proofs.get(&ticket)));
+        let is_void = evaluated.is_some() && self.is_from_outside(at, number);
+        if self.exempts(Exemption::EvictedNode, &self.history.calls[number], is_void) {
+            self.levels.void.insert(ticket);
+            return;
+        }
         let sent = proofs::Sent { at, admitted_us, call: &self.history.calls[number], level: call, response };
         if let Err((checker, message)) = sent.check(self, evaluated.as_ref()) {
             self.violate(checker, format!("call {number}: {message}"));
@@ -236,7 +256,9 @@ impl World {
             return true;
         }
         let call = &self.history.calls[number];
-        if !call.op().is_read() && !self.healed && self.levels.net.chance(LOST_REPLY_PPM) {
+        if self.levels.void.remove(&ticket)
+            || !call.op().is_read() && !self.healed && self.levels.net.chance(LOST_REPLY_PPM)
+        {
             return false;
         }
         let answer = self.evaluated(ticket, response);
