@@ -319,8 +319,10 @@ pub(crate) fn sent(world: &World, (at, epoch): (usize, u64), message: &PeerMessa
     let (me, PeerMessage { partition, body }) = (world.nodes[at].id, message);
     match body {
         // A promise waits for an fsync, during which a node that has lost its record can get the current one.
+        // That record can take the partition from the node, or give it the partition and new rows.
         Body::Answered { answer: Answer::Floor(Some(_)), .. }
             if !world.view_in(at, Some(epoch)).is_holder(*partition, me)
+                && !world.view_of_shard(at, *partition).is_holder(*partition, me)
                 && !floors::read(world, at, |disk| rows_on(disk, *partition)).is_empty() =>
         {
             Err(format!("node {at} promises a GC watermark while it has an old copy of {partition:?}"))
