@@ -299,8 +299,11 @@ impl RocksStore {
 }
 
 impl Storage for RocksStore {
+    /// Tries the cache alone first, so that an entry for which `is_cached` holds never needs the disk. An ordinary lookup reads a
+    /// missing Bloom filter even if a scan, which skips filters, has cached the entry's block.
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        match self.db.get_pinned_cf(self.family(space), key) {
+        let family = self.family(space);
+        match self.db.get_pinned_cf_opt(family, key, &cache_only()).or_else(|_| self.db.get_pinned_cf(family, key)) {
             Ok(value) => Ok(value.map(|pinned| Bytes::copy_from_slice(&pinned))),
             Err(error) => Err(failed("reading the store", error)),
         }
