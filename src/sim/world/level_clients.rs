@@ -235,7 +235,7 @@ impl World {
         let Some(call) = self.levels.calls.get(&number) else { return };
         let evaluated = self.evaluated(ticket, response);
         self.trace.line(|| format!("{:>10} call {number} gets {:?}", self.now_us, self.levels.proofs.get(&ticket)));
-        let is_void = evaluated.is_some() && self.is_from_outside(at, number);
+        let is_void = evaluated.is_some() && response.receipt.needed <= 1 && self.is_from_outside(at, number);
         if self.exempts(Exemption::EvictedNode, &self.history.calls[number], is_void) {
             self.levels.void.insert(ticket);
             return;
