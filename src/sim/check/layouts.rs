@@ -351,7 +351,11 @@ pub(crate) fn sent(world: &World, (at, epoch): (usize, u64), message: &PeerMessa
 /// Checks that after the faults the layout change has ended, every node has the last cluster record, and no node keeps
 /// a partition that it does not own (rule 9).
 pub(crate) fn ended(world: &World) -> Result<(), String> {
-    let Some(latest) = world.moves.as_ref().map(|moves| moves.latest()) else { return Ok(()) };
+    let Some(moves) = &world.moves else { return Ok(()) };
+    let latest = moves.latest();
+    if moves.needs_finalization() {
+        return Err(format!("the cluster stays at version {}", latest.record.version));
+    }
     if !latest.record.is_stable() || !latest.record.evicted.is_empty() || !latest.record.attendance.absent.is_empty() {
         let progress =
             |node: usize| (node, world.nodes[node].shards().map(|shard| shard.progress()).collect::<Vec<_>>());
@@ -363,8 +367,7 @@ pub(crate) fn ended(world: &World) -> Result<(), String> {
         if !node.is_running() || node.placement.epoch() != latest.record.epoch {
             return Err(format!("node {at} has not reached epoch {}", latest.record.epoch));
         }
-        let command = world.moves.as_ref().and_then(|moves| moves.commands.get(&at));
-        if let Some((_, command)) = command.filter(|(process, _)| *process == node.process) {
+        if let Some((_, command)) = moves.commands.get(&at).filter(|(process, _)| *process == node.process) {
             return Err(format!("node {at} has not answered {command:?}"));
         }
         if vote.is_some_and(|vote| vote.accepted.is_some()) {

@@ -134,6 +134,19 @@ impl World {
         }
     }
 
+    /// Takes the next step of the upgrade, if the healed cluster refuses keys that it has accepted. Its error asks the operator
+    /// to do so, and the final reads then require those keys.
+    pub(crate) fn finish_upgrade(&mut self) {
+        let members = self.members();
+        let Some(moves) = self.moves.as_mut().filter(|moves| moves.needs_finalization()) else { return };
+        if let Some(old) = moves.old_release.pop_first() {
+            return self.kill(old, false, 10_000);
+        }
+        moves.may_finalize = true;
+        self.count("sim_finalizations_after_founding", 1);
+        self.command(members[(self.now_us / 500_000) as usize % members.len()], Command::Finalize);
+    }
+
     fn seeks_absences(&self) -> bool {
         self.moves.as_ref().is_some_and(|moves| moves.layouts == Layouts::BesideAbsences)
     }
