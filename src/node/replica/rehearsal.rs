@@ -50,7 +50,8 @@ impl Replica {
         result
     }
 
-    /// Reads what [`Replica::count`] needs for a key with a cached count. Returns true if that count answers the request.
+    /// Runs [`Replica::count`] if the key has a cached count, because even then it reads some rows. Returns false if the request
+    /// needs the key's entries instead, which the caller must then rehearse.
     pub(crate) fn rehearse_count(
         &mut self,
         overlay: &Overlay,
