@@ -106,7 +106,7 @@ exemptions! {
     WrongClock = "wrong_clock", Manual("failures.md", "Clocks");
     /// A node acts against a vote, a promise, a cluster record or a hand-off that it no longer knows.
     ForgottenState = "forgotten_state", Unavoidable("a node cannot act on state that it has lost with its disk");
-    /// An evicted node that is cut off answers a request at level `one`, because it has not learned the key's serial policy.
+    /// An evicted node that is cut off answers a request that needs one replica, because it has not learned the key's serial policy.
     EvictedNode = "evicted_node", Manual("exceptions.md", "A node starts from old state");
     /// Garbage collection proceeds without a fenced member.
     FencedMember = "fenced_member", Manual("failures.md", "Deletes and long absences");

@@ -279,7 +279,6 @@ impl World {
         let Some(moves) = &mut self.moves else { return };
         (moves.configured, moves.old_release) = (BTreeSet::new(), BTreeSet::new());
         moves.reached = (0..self.nodes.len()).map(|at| (at, record.epoch)).collect_tree();
-        moves.served_version = record.version;
         moves.epochs.insert(record.epoch, Decided { view: View::of_record(&record), record, at_us: self.now_us });
         let view = &moves.latest().view;
         self.nodes.iter_mut().for_each(|node| node.placement = view.clone());

@@ -49,8 +49,8 @@ pub(crate) struct Moves {
     pub unmarked: BTreeSet<StoreId>,
     /// True if the cluster is new, or the operator has asked to finalize it.
     pub may_finalize: bool,
-    /// The highest cluster version at which any node has served, even under a provisional record that it has since revoked.
-    pub served_version: u16,
+    /// The version of the provisional record under which a node has served, even if it has since revoked that record.
+    pub provisional_version: Option<u16>,
     /// Set in the runs in which several members are lost at once.
     pub disasters: Option<Random>,
     /// What the operator does. With a fixed layout, the control planes only count downtimes and fence members.
@@ -74,7 +74,7 @@ impl Moves {
 
     /// Returns true if the cluster may hold keys that its version refuses, because emptied nodes have served as a new cluster.
     pub(crate) fn needs_finalization(&self) -> bool {
-        self.latest().record.version < self.served_version
+        self.provisional_version.is_some_and(|version| self.latest().record.version < version)
     }
 
     /// Returns the view of a record that a node has stored. In epoch 0, only some nodes may have a provisional record.
@@ -232,7 +232,9 @@ impl World {
         let Some(moves) = self.moves.as_mut().filter(|_| self.violation.is_none()) else { return };
         let reached = moves.reached.entry(at).or_default();
         *reached = record.epoch.max(*reached);
-        moves.served_version = record.version.max(moves.served_version);
+        if record.is_provisional() {
+            moves.provisional_version = Some(record.version);
+        }
         let is_new = !moves.epochs.contains_key(&record.epoch);
         let old_version = moves.latest().record.version;
         let is_recovery = record.epoch > moves.latest().record.epoch + 1;
@@ -386,7 +388,7 @@ impl Moves {
             commands: BTreeMap::new(),
             unmarked: BTreeSet::new(),
             may_finalize: is_old && old_release.is_empty() && history.chance(500_000),
-            served_version: first.version,
+            provisional_version: None,
             disasters: history.chance(250_000).then_some(history),
             epochs: BTreeMap::from([Record::first(first.layout.clone()), first].map(decided)),
             layouts: Layouts::Changing,
