@@ -1,8 +1,8 @@
 //! A request finds the nodes that it can reach, although no view shows the cut.
 
+use super::cuts::increment;
 use super::*;
 use crate::data::consistency::Level;
-use crate::data::decimal::Decimal;
 use crate::data::op::RequestError;
 use crate::node::replica::RECENT_US;
 use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
@@ -85,6 +85,43 @@ fn a_removal_that_finds_its_work_done_in_a_hint_still_reaches_the_only_owner() {
     }
 }
 
+/// Leaves the owner 2 with the fallback nodes 3 and 4. Both have a hint of one increment, and only `holder` has a second one.
+fn last_owner_with_unequal_hints(holder: usize) -> Cluster {
+    let mut cluster = Cluster { repairs: false, ..Cluster::of(&["z"; 5], 1) };
+    cluster.cut_off(&[2, 3, 4]);
+    assert_eq!(cluster.run(2, "k", increment()), Reply::Integer(1));
+    cluster.cut_off(&[1, holder]);
+    assert_eq!(cluster.run(1, "k", increment()), Reply::Integer(2));
+    cluster.cut_off(&[2, 3, 4]);
+    cluster
+}
+
+#[test]
+fn the_last_owner_sees_the_hints_of_both_fallback_nodes_whichever_answers_first() {
+    for (holder, delay_us) in [(3, 2_000), (4, 2_000), (3, 80_000), (4, 80_000)] {
+        let mut cluster = last_owner_with_unequal_hints(holder);
+        for (slow, number) in [3, 4, 4, 3].into_iter().zip(3..) {
+            for (op, reply) in [(increment(), Reply::Integer(number)), (Op::Get, text(&number.to_string()))] {
+                cluster.stalled = Some((slow, cluster.now.mono_us + delay_us));
+                assert_eq!(cluster.run(2, "k", op), reply, "{slow} is {delay_us} µs late, and {holder} has the hint");
+                cluster.pass_ms(200);
+            }
+        }
+    }
+}
+
+#[test]
+fn the_last_owner_waits_only_once_for_a_silent_fallback_node() {
+    let mut cluster = last_owner_with_unequal_hints(3);
+    cluster.cut = [(2, 4)].into();
+    for took_us_max in [150_000, 0] {
+        let read = cluster.request("k", Op::Get, Consistency::default());
+        let ticket = cluster.submit(2, read, Terms::default());
+        (0..took_us_max / 1_000).for_each(|_| cluster.tick(1));
+        assert_eq!(cluster.answers.get(&ticket).map(|(response, _)| &response.result), Some(&Ok(text("2"))));
+    }
+}
+
 #[test]
 fn a_local_quorum_takes_a_fallback_node_from_an_owner_in_another_zone() {
     let mut cluster = Cluster::of(&["a", "a", "b", "c"], 1);
@@ -106,8 +143,7 @@ fn an_increment_on_both_sides_of_a_long_cut_counts_once() {
 fn increment_across_long_cut(restart_after_s: Option<u64>) {
     let mut cluster = Cluster::of(&["z"; 5], 1);
     cluster.cut = (0..3).flat_map(|owner| [(owner, 3), (owner, 4)]).collect();
-    let increment = Op::Increment { by: Decimal::from_integer(1), integer: true };
-    let request = Request { fresh: true, ..cluster.request("k", increment, Consistency::default()) };
+    let request = Request { fresh: true, ..cluster.request("k", increment(), Consistency::default()) };
     let ticket = cluster.submit(3, request, Terms::default());
     cluster.cut.extend((0..3).flat_map(|owner| [(3, owner), (4, owner)]));
     assert_eq!(cluster.answer(ticket).0.result, Ok(Reply::Integer(1)));

@@ -208,10 +208,20 @@ impl ReadPhase {
         has_quorum && !self.is_behind()
     }
 
-    /// Returns true if the consistency level is satisfied and no expected reply could still reveal a removal, or an
-    /// earlier attempt of a retried write.
+    /// Returns true if the level is satisfied, and the read needs no further hints.
+    ///
+    /// Two fallback nodes need not have the same hints, so a quorum that counts one waits for all that respond. Otherwise a write
+    /// would show only when its holder answers first, and one client could get the same number from two `INCR`s.
+    pub(super) fn has_all_rows(&self) -> bool {
+        let may_send_hints = |node| matches!(self.asked.get(node), Some(Some(_))) && !self.silent.contains(node);
+        let owners = || self.acks.values().filter(|ack| is_owner(ack)).map(|ack| (ack.node, ack.clone())).collect();
+        self.is_met() && (!self.expected().any(may_send_hints) || self.quorum.met(&owners()))
+    }
+
+    /// Returns true if the read has all rows and no expected reply could still reveal a removal, or an earlier attempt of a
+    /// retried write.
     pub(super) fn is_enough(&self) -> bool {
-        self.is_met()
+        self.has_all_rows()
             && !self.reread.is_waiting()
             && self.searching.is_empty()
             && !(self.find_prior_attempt && self.expected().any(|node| !self.silent.contains(node)))

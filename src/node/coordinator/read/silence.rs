@@ -37,7 +37,7 @@ pub(in crate::node::coordinator) fn wake_reads(
 ) -> Step {
     if reads.reread.is_waiting() {
         return Ok(Next::Restart(running, Restart::DigestsInsufficient));
-    } else if reads.best_effort || reads.is_met() {
+    } else if reads.best_effort || reads.has_all_rows() {
         return Ok(Next::Decide(running, reads));
     }
     // A first attempt seeks a missed string, and would pay a round trip for giving up before its quorum.
@@ -76,9 +76,9 @@ pub(in crate::node::coordinator) fn lose_reader(
 impl ReadPhase {
     /// Records that `node` has become unresponsive. Returns true if the request's timer should fire now.
     pub(in crate::node::coordinator) fn note_silent(&mut self, node: NodeId) -> bool {
-        self.silent.insert(node);
         // The timer of such a read is near, and would end its wait for the other owners too.
-        let is_brief = self.best_effort || self.is_met() || self.find_prior_attempt && !self.hedged;
+        let is_brief = self.best_effort || self.has_all_rows() || self.find_prior_attempt && !self.hedged;
+        self.silent.insert(node);
         self.reread.waits_for(node) || !is_brief
     }
 }
