@@ -111,6 +111,23 @@ fn the_last_owner_sees_the_hints_of_both_fallback_nodes_whichever_answers_first(
 }
 
 #[test]
+fn the_last_owner_keeps_counting_a_hinted_increment_long_after_the_others_have_left() {
+    let mut cluster = last_owner_with_unequal_hints(3);
+    for number in 3..13 {
+        assert_eq!(cluster.run(2, "k", increment()), Reply::Integer(number));
+        cluster.wait(1);
+    }
+}
+
+#[test]
+fn the_wait_for_further_hints_ends_within_a_short_timeout() {
+    let mut cluster = last_owner_with_unequal_hints(3);
+    cluster.cut = [(2, 4)].into();
+    let read = Request { timeout_us: 30_000, ..cluster.request("k", Op::Get, Consistency::default()) };
+    assert_eq!(cluster.call(2, read, Terms::default()).0.result, Ok(text("2")));
+}
+
+#[test]
 fn the_last_owner_waits_only_once_for_a_silent_fallback_node() {
     let mut cluster = last_owner_with_unequal_hints(3);
     cluster.cut = [(2, 4)].into();

@@ -311,7 +311,8 @@ pub(in crate::node::coordinator) fn ask(
     let hedge = cx.peers.hedge_us(reads.awaited(), others);
     if reads.find_prior_attempt && !reads.hedged && !running.request.fresh {
         // The search ends at the hedge delay, so waiting for these owners would gain nothing.
-        let too_slow: Vec<NodeId> = reads.awaited().filter(|node| cx.peers.round_trip_us(*node) > hedge).collect();
+        let owners = reads.awaited().filter(|node| matches!(reads.asked.get(*node), Some(None)));
+        let too_slow: Vec<NodeId> = owners.filter(|node| cx.peers.round_trip_us(*node) > hedge).collect();
         reads.silent.extend(too_slow);
     }
     if reads.is_enough() || reads.best_effort && reads.expected().next().is_none() {
@@ -583,6 +584,9 @@ pub(in crate::node::coordinator) fn ask_or_wait(
         let wait_us = running.last_owner_wait_us(0).min(running.remaining_us(cx) / 2);
         running.wake_us = running.wake_us.min(cx.now.mono_us + wait_us);
     }
+    if reads.is_met() && !reads.has_all_rows() {
+        running.wake_us = running.wake_us.min(hints_due_us(cx, &running));
+    }
     let open = reads.expected().next().is_some() || !reads.searching.is_empty() && reads.is_met();
     if open && (reads.failed.is_empty() || unasked_owners(cx, running.partition, &reads).is_empty()) {
         return Ok(running.wait_in(Stage::Reading(reads), ticket));
@@ -590,9 +594,14 @@ pub(in crate::node::coordinator) fn ask_or_wait(
     ask(cx, ticket, running, reads)
 }
 
+/// Returns the time at which a read that has its quorum stops waiting for further hints.
+pub(super) fn hints_due_us(cx: &RequestContext, running: &InFlightRequest) -> u64 {
+    running.asked_us.midpoint(cx.now.mono_us + running.remaining_us(cx))
+}
+
 /// Returns the time at which a sloppy read stops expecting even responsive nodes, which may never have received it.
 pub(super) fn half_time_us(cx: &RequestContext, running: &InFlightRequest) -> u64 {
-    running.asked_us.midpoint(cx.now.mono_us + running.remaining_us(cx)).max(running.asked_us + REPLY_WAIT_MIN_US)
+    hints_due_us(cx, running).max(running.asked_us + REPLY_WAIT_MIN_US)
 }
 
 /// Returns the next time at which a hedged read may give up on a responsive node; `u64::MAX` if there is none.
@@ -601,7 +610,7 @@ pub(in crate::node::coordinator) fn next_check_us(
     running: &InFlightRequest,
     reads: &ReadPhase,
 ) -> u64 {
-    let at_us = half_time_us(cx, running);
+    let at_us = if reads.is_met() { hints_due_us(cx, running) } else { half_time_us(cx, running) };
     if at_us > cx.now.mono_us && !reads.strict { at_us } else { u64::MAX }
 }
 

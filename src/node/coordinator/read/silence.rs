@@ -1,6 +1,8 @@
 //! Continues a read phase whose replicas do not answer.
 
-use super::gather::{ask, ask_or_wait, half_time_us, next_check_us, quorum_read, send_read, unasked_owners};
+use super::gather::{
+    ask, ask_or_wait, half_time_us, hints_due_us, next_check_us, quorum_read, send_read, unasked_owners,
+};
 use super::phase::ReadPhase;
 use crate::data::consistency::Level;
 use crate::data::id::NodeId;
@@ -37,7 +39,10 @@ pub(in crate::node::coordinator) fn wake_reads(
 ) -> Step {
     if reads.reread.is_waiting() {
         return Ok(Next::Restart(running, Restart::DigestsInsufficient));
-    } else if reads.best_effort || reads.has_all_rows() {
+    } else if reads.best_effort
+        || reads.has_all_rows()
+        || reads.is_met() && cx.now.mono_us >= hints_due_us(cx, &running)
+    {
         return Ok(Next::Decide(running, reads));
     }
     // A first attempt seeks a missed string, and would pay a round trip for giving up before its quorum.
