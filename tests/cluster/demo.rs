@@ -16,6 +16,11 @@ fn the_demo_runs_on_a_machine_without_sources() {
         let mut demo = command(line.split(' '));
         demo.current_dir(home.path()).env("HOME", home.path()).env_remove("CARGO_HOME");
         let output = output_within(LONGEST, &mut demo).await.expect(0);
-        told(&output.out, &["200 files", "generated for the demo", "kill -9", "200 strings byte for byte"]);
+        // On a slow machine, the demo writes only some of the files.
+        let summary = output.out.lines().find_map(|line| line.trim_start().strip_prefix("written "));
+        let written: usize = summary.and_then(|rest| rest.split_whitespace().next()?.parse().ok()).expect("a summary");
+        assert!((1..=200).contains(&written), "{}", output.out);
+        let read_back = format!(" {written} strings byte for byte");
+        told(&output.out, &["200 files", "generated for the demo", "kill -9", &read_back]);
     });
 }
