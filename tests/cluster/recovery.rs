@@ -6,6 +6,7 @@ use tidewater::Client;
 use tidewater::data::consistency::{Consistency, Level};
 use tokio::task::JoinSet;
 
+use crate::cluster::http_api::client::Http;
 use crate::common::{Cluster, WAIT_MAX, run_test, until};
 
 const LONGEST: Duration = Duration::from_secs(240);
@@ -102,10 +103,16 @@ fn an_owner_that_is_behind_gives_no_unmarked_stale_read_and_the_wait_does_not_en
             async || client.status(third).await.is_ok_and(|status| status.unheard == 0 && status.behind > 0);
         until("n3 has its peers' reports", WAIT_MAX * 3, knows_its_lag).await;
 
-        let mut resp = cluster.resp(3).await;
+        // While a busy machine keeps the other owners more than 5 ms away, n3 answers from its own rows, and must say so.
+        let http = Http::new(&cluster, 3);
         for at in (0..KEYS).step_by(30) {
-            let reply = resp.line(&format!("TW.WITH READ one -- GET k{at}")).await;
-            assert!(reply.contains(&value(at)), "k{at}: {reply}");
+            let is_current = async || {
+                let answer = http.get(&format!("/v1/kv/k{at}?read=one")).await;
+                let (text, is_degraded) = (answer.text(), answer.headers["tidewater-degraded"] == "true");
+                assert!(text == value(at) || text == "old" && is_degraded, "k{at}: {text}, {:?}", answer.headers);
+                text == value(at)
+            };
+            until(&format!("n3 reads the current value of k{at}"), WAIT_MAX, is_current).await;
         }
         assert!(cluster.metric(3, "lagging_reads_total").await > 0);
         cluster.operate("status --wait in-sync --timeout 3s").await.expect(1);
