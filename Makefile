@@ -23,7 +23,7 @@ COMMIT := $(shell git log -1 --abbrev=12 --format=%h -- $(SOURCES) 2>/dev/null)
 export BENCH_COMMIT := $(COMMIT)$(if $(and $(COMMIT),$(shell git --no-optional-locks status --porcelain -- $(SOURCES) 2>/dev/null)),-dirty)
 
 .PHONY: help setup setup-build setup-optimized setup-test setup-compilers build fast optimized install release demo lint clean
-.PHONY: check test test-engine test-unit test-full test-slow test-only test-install test-upgrade test-operations
+.PHONY: check test test-engine test-unit test-full test-slow test-long test-only test-install test-upgrade test-operations
 .PHONY: bench bench-build bench-compare bench-micro bench-floor bench-outage bench-deletes bench-growth bench-overload
 .PHONY: bench-commands bench-levels bench-scale bench-soak bench-tail
 
@@ -110,14 +110,17 @@ check: ## before a commit: the linters and the default tests
 test: setup ## the default tests, with the time of each suite
 	@tests/run.sh default
 
-test-slow: setup ## the tests that `make test` leaves out; CI runs both targets and the linters
+test-slow: setup ## the slow tests of real nodes, properties and the simulator; CI runs these, `make test` and the linters
 	@tests/run.sh slow
+
+test-long: setup ## the unit tests that compute for a long time
+	@tests/run.sh long
 
 test-only: setup ## the tests whose names match a pattern, such as ARGS=redis::strings
 	@tests/run.sh only '$(value ARGS)'
 
-test-full: ## once for each finished piece of work: test-sim, test-upgrade and test-install
-	@$(MAKE) --no-print-directory --jobs 1 ARGS= test-sim test-upgrade test-install
+test-full: ## once for each finished piece of work: test-long, test-sim, test-upgrade and test-install
+	@$(MAKE) --no-print-directory --jobs 1 ARGS= test-long test-sim test-upgrade test-install
 
 test-operations: build ## every cell of the manual's table of operations in a broken cluster, under load
 	$(SUITES) --test suites -- --ignored --nocapture --test-threads=1 cluster::states::$(ARGS)

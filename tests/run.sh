@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Builds and runs tests in the development profile, and prints the time of each step. The Makefile calls this script.
 #
-#   tests/run.sh default | slow | only PATTERN
+#   tests/run.sh default | slow | long | only PATTERN
 #
 # A test's full name begins with its suite: `unit`, `bench`, or a module of `tests/main.rs`. `slow.txt` and `alone.txt` list
-# the tests of the slow tier, and every other test is in the default tier.
+# the tests of the slow tier, and `long.txt` those of the long tier. Every other test is in the default tier.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-tier=${1:?usage: run.sh default | slow | only PATTERN}
+tier=${1:?usage: run.sh default | slow | long | only PATTERN}
 work=$(mktemp -d)
 trap 'cat "$work/times"; rm -rf "$work"' EXIT
 printf '\n%-36s %7s\n' STEP SECONDS >"$work/times"
@@ -52,12 +52,15 @@ run_suite() {
 }
 
 { list tidewater unit:: && list bench bench:: && list suites ""; } >"$work/all"
-patterns tests/slow.txt tests/alone.txt | tee "$work/slow" | while read -r pattern; do
-	grep -q "$pattern" "$work/all" || { echo "tests/slow.txt or tests/alone.txt lists ${pattern#^}, which is no test" >&2; exit 1; }
+for file in tests/{slow,alone,long}.txt; do
+	patterns "$file" | while read -r pattern; do
+		grep -q "$pattern" "$work/all" || { echo "$file lists ${pattern#^}, which is no test" >&2; exit 1; }
+	done
 done
 case $tier in
-default) matching -v -f "$work/slow" ;;
-slow) matching -f "$work/slow" ;;
+default) matching -v -f <(patterns tests/{slow,alone,long}.txt) ;;
+slow) matching -f <(patterns tests/{slow,alone}.txt) ;;
+long) matching -f <(patterns tests/long.txt) ;;
 only) matching -E -e "${2:?give a pattern, such as ARGS=redis::strings}" ;;
 esac <"$work/all" >"$work/chosen"
 [ -s "$work/chosen" ] || { echo "no test matches '${2:-$tier}'" >&2; exit 1; }
