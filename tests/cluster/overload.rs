@@ -60,6 +60,8 @@ async fn large_reads_stop_when_their_client_disconnects_and_complete_when_it_sta
     let mut other = patient(&cluster, entry).await;
     assert_eq!(other.ask(&[b"SET", b"large", &vec![b'x'; VALUE_BYTES]]).await, "+OK");
     assert_eq!(other.line("SET small value").await, "+OK");
+    // On a busy machine, fallback nodes may have stored the value too, and their hints would count as copies below.
+    cluster.client_in_sync(WAIT_MAX).await;
 
     let reads_before = cluster.metric(entry, "reads_total").await;
     let bytes_before = cluster.total("foreground_sent_bytes_total").await;
