@@ -66,7 +66,7 @@ mod zone;
 use std::collections::BTreeSet;
 
 use self::level_counts::LevelCounts;
-use self::request::InFlightRequest;
+use self::request::{InFlightRequest, Stage};
 use self::waiting::{Requests, Stall, Waiting};
 use self::write::light_write::LightWrites;
 use self::write::provisional::ProvisionalWrites;
@@ -247,6 +247,12 @@ impl Coordinator {
     pub(super) fn note_message(&mut self, node: NodeId, now_us: u64) {
         self.peers.heard(node, now_us);
         self.lifecycle.retries.note_message(node);
+    }
+
+    /// Returns true if the read phase with this ticket has asked `node` in place of an owner, and so will merge its hints.
+    pub(super) fn merges_hints_of(&self, node: NodeId, ticket: Ticket) -> bool {
+        let stage = self.requests.get(&ticket).map(|running| &running.stage);
+        matches!(stage, Some(Stage::Reading(reads)) if matches!(reads.asked.get(node), Some(Some(_))))
     }
 
     /// Marks these client requests as cancelled, because their clients have disconnected.

@@ -145,6 +145,9 @@ impl Shard {
                 reply(out, from, partition, Body::ReadReply { ticket, result });
             }
             Body::ReadReply { ticket, result } => {
+                if let Ok(reading) = &result {
+                    self.keep_hinted_writes(now, (from, partition, ticket), reading, overlay, out)?;
+                }
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
                 coordinator.take_read_reply(&mut cx, from, ticket, result)?;
             }

@@ -30,6 +30,7 @@ mod forwarding;
 mod health;
 mod key_listing;
 mod levels;
+mod read_hints;
 mod rehearsal;
 mod replay;
 mod scans;

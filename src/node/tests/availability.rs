@@ -120,6 +120,21 @@ fn the_last_owner_keeps_counting_a_hinted_increment_long_after_the_others_have_l
 }
 
 #[test]
+fn the_last_owner_keeps_the_hinted_writes_that_it_has_read_and_then_adds_without_reading() {
+    let mut cluster = last_owner_with_unequal_hints(3);
+    cluster.cut_off(&[1, 4]);
+    cluster.run(1, "other", increment());
+    cluster.cut_off(&[2, 3, 4]);
+    cluster.wait(5);
+    assert_eq!(cluster.run(2, "k", Op::Get), text("2"));
+    assert_eq!(cluster.run(2, "other", Op::Get), text("1"));
+    cluster.holds = |envelope| matches!(envelope.body(), Some(Body::Read { .. }));
+    assert_eq!(cluster.run(2, "k", increment()), Reply::Integer(3));
+    assert_eq!(cluster.run(2, "other", increment()), Reply::Integer(2));
+    assert!(cluster.in_flight.is_empty(), "an addition has fetched the key's hints");
+}
+
+#[test]
 fn the_wait_for_further_hints_ends_within_a_short_timeout() {
     let mut cluster = last_owner_with_unequal_hints(3);
     cluster.cut = [(2, 4)].into();

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use super::Confirmer;
 use super::confirmation::Confirmation;
 use crate::data::id::Partition;
-use crate::data::mutation::Delta;
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::request::InFlightRequest;
 use crate::storage::StoreError;
@@ -54,20 +53,6 @@ impl Confirmer {
         }
     }
 
-    /// Puts a partition's copy in doubt if this owner has read `hints` with a write that it lacks.
-    #[inline]
-    pub(in crate::node::coordinator) fn note_hints(
-        &mut self,
-        cx: &RequestContext,
-        partition: Partition,
-        hints: &[Delta],
-    ) {
-        let mut dots = hints.iter().flat_map(|delta| &delta.mutations).map(|mutation| mutation.dot);
-        if let Some(dot) = dots.find(|dot| cx.replica.loaded(partition).is_some_and(|state| !state.knows(*dot))) {
-            self.hinted.insert(partition, dot);
-        }
-    }
-
     /// Returns true if an addition's reply could otherwise come from an old copy.
     #[inline]
     pub(in crate::node::coordinator) fn doubts_copy(
@@ -84,13 +69,9 @@ impl Confirmer {
         if running.unit.action.is_some() || earlier.any(|owner| cx.hears(owner)) {
             return Ok(true);
         }
-        // Anti-entropy reveals a missing write only through an owner that has it.
-        let is_minority = || 2 * view.owners(partition).filter(|owner| cx.hears(*owner)).count() <= view.owner_count();
-        let hinted = self.hinted.get(&partition).filter(|_| is_minority());
         let (Interruption { at_us, confirmed }, state) = (&self.interruption, cx.replica.state(cx.overlay, partition)?);
         let is_recent = at_us.is_some_and(|at_us| cx.now.mono_us < at_us + ROUNDS * cx.options.exchange_interval_us);
         Ok((is_recent || state.behind) && !confirmed.contains(&partition)
-            || hinted.is_some_and(|dot| !state.knows(*dot))
             || cx.exchange.is_lagging(partition, &state.seen, view.owners(partition).filter(|owner| *owner != me))
             || matches!(&running.confirmation, Confirmation::Vouched(theirs) if !state.seen.covers(theirs)))
     }

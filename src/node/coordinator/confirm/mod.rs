@@ -21,7 +21,7 @@ pub(super) mod zone_voucher;
 use std::collections::BTreeMap;
 
 use self::confirmation::Confirmation;
-use crate::data::id::{Dot, NodeId, Partition};
+use crate::data::id::{NodeId, Partition};
 use crate::data::op::Response;
 use crate::wire::message::Ticket;
 
@@ -33,8 +33,6 @@ pub(crate) struct Confirmer {
     /// The time of arrival and the confirmation of each probe: the request that checks an owner before a unit sends its bundle.
     probes: BTreeMap<(Partition, u64), (u64, Confirmation)>,
     interruption: doubts::Interruption,
-    /// For each partition, a write that this owner has most recently found only in a hint.
-    hinted: BTreeMap<Partition, Dot>,
     vouchers: voucher::Vouchers,
     zone_vouchers: zone_voucher::ZoneVouchers,
     zone_replies: zone_reply::ZoneReplies,

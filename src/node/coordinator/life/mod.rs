@@ -190,9 +190,6 @@ impl Lifecycle {
         }
         let contexts = reads.replies.iter().map(|(node, reply)| (node, &reply.context));
         self.units.send_overdue_bundles(cx, &running, contexts)?;
-        if reads.local.is_some() {
-            self.confirmer.note_hints(cx, running.partition, &reads.hinted);
-        }
         end_reading(cx, running, reads)
     }
 

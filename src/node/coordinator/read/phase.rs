@@ -50,8 +50,8 @@ pub struct ReadPhase {
     /// Fallback nodes that replied without hints for the key. They count toward the quorum only as a last resort
     /// ([`ReadPhase::settle`]).
     pub empty: NodeMap<Ack>,
-    /// The asked nodes that were found unresponsive, or too slow to answer within the hedge delay. A retried write that
-    /// looks for its earlier attempt does not wait for them.
+    /// The asked nodes that were found unresponsive, and the owners that are too slow to answer within the hedge delay. A
+    /// retried write that looks for its earlier attempt does not wait for them.
     pub silent: NodeSet,
     /// What the replicas know of an earlier attempt of this operation.
     pub(super) op_known: Option<EarlierAttempt>,
