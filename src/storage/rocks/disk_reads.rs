@@ -80,6 +80,8 @@ mod tests {
         drop(store);
 
         let store = RocksStore::open(folder.path(), RocksOptions::default()).unwrap();
+        // A compaction would merge the newer tables into older ones before the lookups.
+        store.db.set_options_cf(store.family(Space::Rows), &[("disable_auto_compactions", "true")]).unwrap();
         for number in 0..40 {
             assert_eq!(store.get(Space::Rows, &key(number)).unwrap().as_deref(), Some(&[number; 8][..]));
         }
