@@ -119,8 +119,8 @@ test-long: setup ## the unit tests that compute for a long time
 test-only: setup ## the tests whose names match a pattern, such as ARGS=redis::strings
 	@tests/run.sh only '$(value ARGS)'
 
-test-full: ## once for each finished piece of work: test-long, test-sim, test-upgrade and test-install
-	@$(MAKE) --no-print-directory --jobs 1 ARGS= test-long test-sim test-upgrade test-install
+test-full: ## once for each finished piece of work: test-sim, test-upgrade, test-install and test-long
+	@$(MAKE) --no-print-directory --jobs 1 ARGS= test-sim test-upgrade test-install test-long
 
 test-operations: build ## every cell of the manual's table of operations in a broken cluster, under load
 	$(SUITES) --test suites -- --ignored --nocapture --test-threads=1 cluster::states::$(ARGS)

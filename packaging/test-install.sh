@@ -22,7 +22,7 @@ if [ -z "${ROCKSDB_LIB_DIR:-}" ]; then
 fi
 
 # Each installation compiles the library again. The test needs no speed, and an unoptimized build is several times shorter.
-unoptimized=(--config profile.dev.package.tidewater.opt-level=0 --config profile.dev.package.tidewater.debug=false)
+unoptimized=(--config profile.dev.package.tidewater.opt-level=0)
 export CARGO_INCREMENTAL=0
 
 work=$(mktemp -d)

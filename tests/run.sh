@@ -71,6 +71,8 @@ matching -v -f <(patterns tests/alone.txt) "$work/chosen" >"$work/tests"
 pure='^(architecture|properties|sim|unit::(data|ring|wire|node|sim))::'
 matching -E "$pure" "$work/tests" >"$work/beside"
 sed -i -E "/$pure/d" "$work/tests"
+# Without other tests, they run in the foreground, which shows each result at once.
+[ -s "$work/tests" ] || [ -s "$work/alone" ] || { mv "$work/beside" "$work/tests" && : >"$work/beside"; }
 when_idle=(chrt --idle 0)
 "${when_idle[@]}" true 2>/dev/null || when_idle=(nice -n 19)
 suites=$(cut -d : -f 1 "$work/chosen" | uniq)

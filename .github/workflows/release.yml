@@ -21,6 +21,7 @@ jobs:
       - uses: ./.github/actions/setup
       # Some tests mount file systems and create namespaces, and CI lets no test skip itself.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" "CARGO_TARGET_DIR=$PWD/target" .ci/run
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" "CARGO_TARGET_DIR=$PWD/target" make test-long
 
   # The profile-guided build runs the programs, so each architecture needs a runner of its own.
   programs:
