@@ -74,7 +74,7 @@ use crate::data::clock::Now;
 use crate::data::consistency::Ack;
 use crate::data::id::{Dot, NodeId, Partition};
 use crate::data::mutation::Delta;
-use crate::data::op::{Key, RequestError};
+use crate::data::op::{Key, Request, RequestError};
 use crate::node::effects::Effects;
 use crate::node::freshness::Freshness;
 use crate::node::health::Health;
@@ -249,10 +249,11 @@ impl Coordinator {
         self.lifecycle.retries.note_message(node);
     }
 
-    /// Returns true if the read phase with this ticket has asked `node` in place of an owner, and so will merge its hints.
-    pub(super) fn merges_hints_of(&self, node: NodeId, ticket: Ticket) -> bool {
-        let stage = self.requests.get(&ticket).map(|running| &running.stage);
-        matches!(stage, Some(Stage::Reading(reads)) if matches!(reads.asked.get(node), Some(Some(_))))
+    /// Returns the request whose read phase has asked `node` under `ticket` in place of an owner, and so will merge its hints.
+    pub(super) fn reader_of_hints(&self, node: NodeId, ticket: Ticket) -> Option<&Request> {
+        let running = self.requests.get(&ticket)?;
+        matches!(&running.stage, Stage::Reading(reads) if matches!(reads.asked.get(node), Some(Some(_))))
+            .then_some(&running.request)
     }
 
     /// Marks these client requests as cancelled, because their clients have disconnected.

@@ -11,9 +11,6 @@ use crate::node::replica::Overlay;
 use crate::storage::StoreError;
 use crate::wire::message::{Reading, Role, Rows, Ticket};
 
-/// The most writes that an owner takes from one reply, so that its lane does not stall. Later reads take the rest.
-const WRITES_MAX: usize = 256;
-
 impl Shard {
     /// Stores the hinted writes in `reading` that this owner lacks, as if they had been handed off just before that reply.
     pub(super) fn keep_hinted_writes(
@@ -26,14 +23,18 @@ impl Shard {
     ) -> Result<(), StoreError> {
         let Rows::Hinted { deltas } = &reading.rows else { return Ok(()) };
         // Unlike a handoff, a reply is admitted from any epoch, so only its request shows that it is recent.
-        if !self.view.is_owner(partition, self.options.me) || !self.coordinator.merges_hints_of(from, ticket) {
-            return Ok(());
-        }
-        let state = self.replica.state(overlay, partition)?;
-        let missing = deltas.iter().filter(|delta| delta.mutations.iter().any(|mutation| !state.knows(mutation.dot)));
-        for delta in missing.take(WRITES_MAX).collect::<Vec<_>>() {
-            // The fallback node keeps its hint, so a refusal loses nothing.
-            let _ = self.replicate(now, partition, delta, Role::OwnerOfHint, overlay, out)?;
+        let reader = self.coordinator.reader_of_hints(from, ticket);
+        let Some(reader) = reader.filter(|_| self.view.is_owner(partition, self.options.me)) else { return Ok(()) };
+        // A retry stores its own earlier attempt, but only after it has checked that attempt's TTL generation.
+        let retried = reader.op_id;
+        for delta in deltas.iter().filter(|delta| retried.is_none() || delta.op_id != retried) {
+            // A write whose entries this owner knows to be removed is needed too, because it may remove older ones.
+            let seen = &self.replica.state(overlay, partition)?.seen;
+            let is_missing = delta.mutations.iter().any(|mutation| !seen.contains(mutation.dot));
+            if is_missing && (self.has_room || delta.only_removes()) {
+                // The fallback node keeps its hint, so a refusal loses nothing.
+                let _ = self.replicate(now, partition, delta, Role::OwnerOfHint, overlay, out)?;
+            }
         }
         Ok(())
     }

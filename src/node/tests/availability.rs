@@ -135,6 +135,37 @@ fn the_last_owner_keeps_the_hinted_writes_that_it_has_read_and_then_adds_without
 }
 
 #[test]
+fn one_read_brings_the_last_owner_every_hinted_write_unless_its_disk_is_full() {
+    for (is_full, stored) in [(false, "302"), (true, "1")] {
+        let mut cluster = last_owner_with_unequal_hints(3);
+        cluster.cut_off(&[1, 3]);
+        (0..300).for_each(|_| _ = cluster.run(1, "k", increment()));
+        cluster.cut_off(&[2, 3, 4]);
+        cluster.full.extend(is_full.then_some(2));
+        assert_eq!(cluster.run(2, "k", Op::Get), text("302"));
+        cluster.cut_off(&[2]);
+        let read = cluster.request("k", Op::Get, Consistency::ONE);
+        assert_eq!(cluster.call(2, read, Terms::default()).0.result, Ok(text(stored)));
+    }
+}
+
+#[test]
+fn a_removed_write_in_a_hint_still_removes_its_predecessor_at_the_last_owner() {
+    let mut cluster = Cluster { repairs: false, ..Cluster::of(&["z"; 5], 1) };
+    cluster.cut_off(&[1, 3]);
+    for value in ["1", "2", "3"] {
+        cluster.run(1, "k", Op::HashSet { fields: vec![("f".into(), value.into())], absent_only: false });
+    }
+    cluster.cut_off(&[1, 2]);
+    cluster.run(1, "k", Op::HashRemove { fields: vec!["f".into()] });
+    cluster.cut_off(&[2, 3, 4]);
+    assert_eq!(cluster.run(2, "k", Op::Exists), Reply::Bool(false));
+    cluster.cut_off(&[2]);
+    let read = cluster.request("k", Op::Exists, Consistency::ONE);
+    assert_eq!(cluster.call(2, read, Terms::default()).0.result, Ok(Reply::Bool(false)));
+}
+
+#[test]
 fn the_wait_for_further_hints_ends_within_a_short_timeout() {
     let mut cluster = last_owner_with_unequal_hints(3);
     cluster.cut = [(2, 4)].into();
