@@ -150,7 +150,7 @@ fn one_read_brings_the_last_owner_every_hinted_write_unless_its_disk_is_full() {
 }
 
 #[test]
-fn a_removed_write_in_a_hint_still_removes_its_predecessor_at_the_last_owner() {
+fn hints_do_not_revive_a_field_that_the_last_owner_has_removed() {
     let mut cluster = Cluster { repairs: false, ..Cluster::of(&["z"; 5], 1) };
     cluster.cut_off(&[1, 3]);
     for value in ["1", "2", "3"] {
