@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn the_targets_accept_samples_and_their_prefixes() {
-        let pinned = include_str!("../tests/compat/version-6/encodings.txt").lines();
+        let pinned = include_str!("../tests/compat/release/encodings.txt").lines();
         let mut samples: Vec<Vec<u8>> = pinned.filter_map(|line| hex::decode(line.split(' ').nth(1)?).ok()).collect();
         assert!(samples.len() > 30);
         samples.push(b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\nSET a \"b\\x00\"\r\n".to_vec());

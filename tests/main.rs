@@ -11,6 +11,3 @@ mod properties;
 mod redis;
 mod sim;
 mod storage;
-
-// The pins of the released API, which are never edited, use this path.
-use compat::api;

@@ -234,6 +234,11 @@ impl Record {
         capability.is_in(self.version)
     }
 
+    /// Returns false for the record of a new or emptied node that has not found or founded its cluster yet.
+    pub(crate) fn is_founded(&self) -> bool {
+        self.has(Capability::Record)
+    }
+
     /// Returns true for the record under which a majority of a new cluster serves until all members have met. No vote has
     /// chosen it, so it binds no other member.
     pub(crate) fn is_provisional(&self) -> bool {

@@ -15,7 +15,7 @@ use super::attendance::Attendance;
 use super::capability::Capability;
 use super::circle::Fallbacks;
 use super::layout::{Layout, Member};
-use super::record::{FIRST_VERSION, Phase, Record};
+use super::record::{LATEST_VERSION, Phase, Record};
 use super::view::View;
 use crate::data::choices::{KeyPolicy, Rule};
 use crate::data::id::{NodeId, Partition};
@@ -51,7 +51,7 @@ impl Epoch {
         policies: Vec::new(),
         fallbacks: Fallbacks::All,
         notified: Notified::NONE,
-        version: FIRST_VERSION,
+        version: LATEST_VERSION,
         settled: 0,
         evicted: Vec::new(),
         attendance: Attendance::FULL,
@@ -97,6 +97,11 @@ impl View {
     /// phase of a layout change.
     pub(crate) fn epoch(&self) -> u64 {
         self.epoch.number
+    }
+
+    /// See [`Record::is_founded`].
+    pub(crate) fn is_founded(&self) -> bool {
+        self.has(Capability::Record)
     }
 
     /// Returns the number that identifies the cluster in session tokens. A restore changes it.

@@ -34,6 +34,9 @@ const VERSION_6: u8 = 6;
 /// version 7.
 const VERSION_7: u8 = 7;
 
+/// The first byte of every message on a link.
+const MESSAGE: u8 = 11;
+
 /// The hard limit on a message's size, whatever limit a caller passes.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
@@ -122,6 +125,21 @@ pub(super) fn encode_v7_with<T: Serialize>(value: &T, mut keep: impl FnMut(&[u8]
 /// Returns true if `bytes` come from [`encode_v7`].
 pub(crate) fn is_v7(bytes: &[u8]) -> bool {
     bytes.first() == Some(&VERSION_7)
+}
+
+/// Encodes a message for a link.
+pub(crate) fn encode_message<T: Serialize>(value: &T) -> Bytes {
+    encode_message_with(value, Bytes::copy_from_slice)
+}
+
+/// Like [`encode_message`], but `keep` provides the memory for a short encoding.
+pub(crate) fn encode_message_with<T: Serialize>(value: &T, mut keep: impl FnMut(&[u8]) -> Bytes) -> Bytes {
+    with_interval_encoding(|| encode_as(MESSAGE, value, &mut keep))
+}
+
+/// Decodes the output of [`encode_message`], with the limits of [`decode`].
+pub(crate) fn decode_message<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
+    with_interval_encoding(|| decode_as(MESSAGE, bytes, limit))
 }
 
 fn encode_as<T: Serialize>(version: u8, value: &T, keep: &mut dyn FnMut(&[u8]) -> Bytes) -> Bytes {

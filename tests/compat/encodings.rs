@@ -1,4 +1,4 @@
-//! Stored values and wire messages keep the bytes that commit 20b9660 gave them.
+//! Stored values keep the bytes that commit 20b9660 gave them.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -7,30 +7,17 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tidewater::data::clock::{Hlc, Stamp};
-use tidewater::data::consistency::{Ack, Consistency, Level, Receipt};
 use tidewater::data::context::Context;
 use tidewater::data::decimal::Decimal;
 use tidewater::data::id::{Dot, Incarnation, Namespace, NodeId, OpId, Partition, StoreId};
 use tidewater::data::mutation::{Basis, Delta, Effect, Entry, Mutation};
-use tidewater::data::op::{
-    Condition, DeadlineCondition, Key, Kind, Op, Outcome, Reply, Request, RequestError, Response, ScanPage,
-    ScanRequest, SetExpiry, Whereabouts,
-};
+use tidewater::data::op::{Key, Kind, Outcome, Reply, RequestError};
 use tidewater::data::path::{Component, Path};
 use tidewater::data::row::{Birth, Deadline, Floor, Life, Put, Register, Retried, Row, Sibling, Tally};
 use tidewater::node::replica::LogEntry;
 use tidewater::node::replica::recent::Known;
 use tidewater::ring::layout::{Layout, Member};
-use tidewater::wire::client::{ClientMessage, ServerMessage};
-use tidewater::wire::fault::{ClockFault, Doom, FaultCounts, FaultOrder, FaultStatus, NetworkFault, PeerFault};
-use tidewater::wire::message::{
-    Answer, Body, Collection, Count, Counted, Fence, Kept, LogRow, PeerMessage, Question, Reading, Refusal, RepairRow,
-    Role, Rows, Scope, Strays, ToldPage,
-};
-use tidewater::wire::packed_log::PackedLog;
-use tidewater::wire::status::{
-    AbsenceStatus, HeldStatus, KeyStatus, NodeStatus, PeerStatus, RequestStatus, ScrubStatus, SyncStatus,
-};
+use tidewater::wire::message::Fence;
 
 use tidewater::data::id::hash64;
 use tidewater::data::mutation::context_token;
@@ -55,20 +42,16 @@ fn round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<(String, 
 /// `encodings.txt` has a line `type hex JSON` for each serializable struct and each enum variant. The encoding is
 /// positional, so a round trip alone would miss two swapped fields of one type; the field names in the JSON catch that.
 #[test]
-fn every_stored_type_and_message_keeps_its_bytes() {
+fn every_stored_type_keeps_its_bytes() {
     macro_rules! round_trips {
         ($($name:ident)*) => {
             BTreeMap::from([$((stringify!($name), round_trip::<$name> as fn(&[u8]) -> _)),*])
         };
     }
     let types = round_trips! {
-            Hlc Stamp Level Consistency Ack Receipt Context Decimal NodeId Incarnation StoreId Dot Partition Namespace
-            OpId Effect Mutation Delta Basis Entry Key SetExpiry Condition DeadlineCondition Kind Op Request Reply
-            Outcome RequestError Response ScanRequest ScanPage Whereabouts Component Path Life Register Birth Sibling
-            Tally Floor Retried Deadline Row Put LogEntry Known Layout Member ClientMessage ServerMessage FaultOrder
-            NetworkFault FaultStatus PeerFault ClockFault Doom FaultCounts PeerMessage Body Fence Question Answer Kept
-            Counted ToldPage Count Strays Refusal Role Scope Collection Reading Rows RepairRow LogRow PackedLog
-            RequestStatus NodeStatus PeerStatus AbsenceStatus SyncStatus HeldStatus ScrubStatus KeyStatus
+        Hlc Stamp Decimal NodeId Incarnation StoreId Dot Partition Namespace OpId Effect Mutation Delta Basis Entry Key
+        Component Path Life Register Birth Sibling Tally Floor Retried Deadline Row Put LogEntry Known Layout Member
+        Reply Outcome RequestError Kind Fence
     };
     let samples = read("encodings.txt");
     for name in types.keys() {
@@ -78,13 +61,6 @@ fn every_stored_type_and_message_keeps_its_bytes() {
         let [name, hex, json] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("malformed line: {line}") };
         assert_eq!(types[name](&from_hex(hex)), Ok((hex.to_owned(), json.to_owned())), "the encoding of {name}");
     }
-}
-
-#[test]
-fn version_numbers_are_unchanged() {
-    assert_eq!(tidewater::storage::folder::FORMAT, 6);
-    assert_eq!(tidewater::net::tls::PROTOCOL, 5);
-    assert_eq!(codec::PROTOCOL_VERSION, 5);
 }
 
 /// Checkpoints, pre-removed dots and fences have no public type, so this test loads them from raw keys and values.

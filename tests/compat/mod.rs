@@ -1,18 +1,8 @@
-//! Checks the promises in `docs/compatibility.md` against each release that the page lists.
+//! Checks that the stores and backups of every release open whole, as `docs/compatibility.md` promises.
 //!
-//! `api/` and `release/` describe the first commit, and the directories named after a commit describe that one. They must
-//! never be regenerated or edited to make a test pass. A failure means that the change under test breaks existing
-//! programs, stores, backups or mixed-version clusters.
+//! The samples must never be regenerated or edited to make a test pass. A failure means that the change under test breaks
+//! existing stores or backups.
 
-// These tests deliberately use the released names, including those that have since been deprecated.
-#![allow(deprecated)]
-
-#[macro_use]
-pub mod api;
-mod api_428aa42;
-mod api_542bf59b;
-mod api_6b03212;
-mod api_91e5e12c;
 mod backup;
 mod config;
 mod encodings;

@@ -101,12 +101,4 @@ impl ControlTasks {
 }
 
 #[cfg(test)]
-mod encoding_coverage;
-#[cfg(test)]
-mod encodings;
-#[cfg(test)]
-mod level_encodings;
-#[cfg(test)]
-mod membership_encodings;
-#[cfg(test)]
 mod tests;

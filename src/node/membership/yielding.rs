@@ -304,7 +304,7 @@ mod tests {
     #[test]
     fn the_datagram_keeps_its_encoding_and_a_partial_notice_is_ignored() {
         let datagram = node(7, true, Condition { nearest_us: Some(5), ..STARTED }).datagram(0);
-        assert_eq!(hex::encode(&datagram), include_str!("../../../tests/compat/version-9/yielding.txt").trim());
+        assert_eq!(hex::encode(&datagram), "5900000000000000070000000000000001000000010000000503");
         let mut peer = node(2, false, SERVING);
         assert!(peer.receive(0, NodeId(7), &datagram[..NOTICE_BYTES]) && peer.peers.is_empty());
         assert!(!peer.receive(0, NodeId(7), b"T") && !peer.receive(0, NodeId(7), b""));

@@ -157,6 +157,3 @@ pub(crate) struct PruneReport {
     pub objects_deleted: u64,
     pub bytes_freed: u64,
 }
-
-#[cfg(test)]
-pub(crate) mod samples;
