@@ -22,7 +22,6 @@ use crate::node::clock_sync::{self, Clocks};
 use crate::node::event::News;
 use crate::node::membership::{Condition, Membership, MembershipEvent, TICK_US, Yielding};
 use crate::node::rollout::Members;
-use crate::ring::capability::Capability;
 use crate::ring::view::View;
 
 /// Capacity of the gossip task's input queue. Further inputs are dropped, which SWIM treats as packet loss.
@@ -228,10 +227,8 @@ async fn publish_yielding(yielding: &mut Yielding, handle: &Handle, peers: &Peer
 }
 
 fn send_notices(yielding: &Yielding, peers: &Peers, to: NodeId) {
-    if peers.link_version(to).is_some_and(|version| Capability::Yielding.is_in(version)) {
-        // Every later datagram repeats the notices.
-        let _ = peers.send_datagram(to, yielding.datagram(clock::mono_us()));
-    }
+    // Every later datagram repeats the notices.
+    let _ = peers.send_datagram(to, yielding.datagram(clock::mono_us()));
 }
 
 /// Applies `next`, the view of a new cluster record, to the failure detector, clock sync, published view and links.

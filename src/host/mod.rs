@@ -38,6 +38,7 @@ pub mod lane;
 pub(crate) mod launcher;
 pub(crate) mod locks;
 pub(crate) mod member;
+mod migration;
 pub mod options;
 pub mod paged_delete;
 pub mod peers;
@@ -97,12 +98,12 @@ use crate::net::task;
 use crate::net::tls::{Identity, PeerIdentity, TlsError};
 use crate::node::backup::STORE_ID_KEY;
 use crate::node::clock_sync::Clocks;
-use crate::node::control::{ControlState, FounderMark, LISTEN_US, ListedAddress, SupersededMark};
+use crate::node::control::{FounderMark, LISTEN_US, ListedAddress, SupersededMark};
 use crate::node::io::ShardOptions;
 use crate::node::log_records;
 use crate::node::membership::Membership;
+use crate::node::migrate;
 use crate::node::replica::Overlay;
-use crate::node::replica::ordered::backfill::index_newer_types;
 use crate::node::shard::Shard;
 use crate::ring::lanes::LaneMap;
 use crate::ring::layout::Layout;
@@ -236,15 +237,20 @@ impl Host {
             None => engine,
         };
         let store = Arc::new(FailStop::new(engine).recording_damage(DamageMarker::new(&folder.store_path())));
-        let is_founder = FounderMark::renew(&*store, start.starts, store.get(Space::Meta, STORE_ID_KEY)?.is_none())?;
+        // The next start continues an interrupted migration.
+        tokio::select! {
+            biased;
+            migrated = migration::run(config, &identity, &folder, store.clone(), &*launcher) => migrated?,
+            () = &mut stop => return Err(HostError::Config("stopped before the store was migrated".into())),
+        }
+        if store.get(Space::Meta, STORE_ID_KEY)?.is_none() {
+            FounderMark::store(&*store)?;
+        }
         let store_id = store_id(&*store)?;
         let tail_lost = last_stop.may_have_lost_writes();
         let was_superseded = SupersededMark::exists(&*store)?;
         let successor = ListedAddress::load_mark(&*store)?;
         let state = control::initial_state(config, settings, &identity, &folder, &*store, &*launcher, stop).await?;
-        if let keys @ 1.. = index_newer_types(&*store, state.record.version, start.starts)? {
-            tracing::info!(keys, "indexed the keys whose types the previous release did not know");
-        }
         let evidence =
             Evidence { me, start, folder: &folder, store: &*store, record: &state.record, identity: &identity };
         let incarnation = evidence.choose(last_stop).await?;
@@ -340,8 +346,8 @@ impl Host {
         dispatcher.ready(&handle);
         let folder = Arc::new(folder);
         let is_new_cluster = settings.is_new_cluster && start.first;
-        let may_found = is_founder && state.record.epoch == 0 && state.record.is_active(me);
-        let age = StoreAge { id: store_id, is_first_start: start.first, is_founder, was_superseded, is_new_cluster };
+        let may_found = state.record.epoch == 0 && state.record.is_active(me);
+        let age = StoreAge { id: store_id, is_first_start: start.first, was_superseded, is_new_cluster };
         let mut successor_check =
             control::SuccessorCheck::start(handle.clone(), shared.clone(), store_id, successor).await;
         let mut control = ControlTasks::start(
@@ -496,7 +502,7 @@ fn open_folder(config: &NodeConfig) -> Result<(DataFolder, Start), HostError> {
     match open(placement.as_deref()) {
         Err(FolderError::OtherLayout { path, differences }) => {
             let store = open_store(&DataFolder::store_in(&path), memory_shares(config).store_bytes)?;
-            let state = ControlState::load(&*store)?;
+            let state = migrate::control_state(&*store)?;
             let is_unused = control::may_take_another_layout(&*store, state.as_ref())?;
             drop(store);
             if state.as_ref().is_some_and(control::overrides_configured_layout) {

@@ -24,9 +24,8 @@ use crate::data::id::Partition;
 use crate::net::admin::AdminClient;
 use crate::net::link::Link;
 use crate::net::tls::{Identity, Role};
-use crate::node::control::ControlState;
 use crate::node::damage::{self, Damage, KeyRange};
-use crate::ring::capability::Capability;
+use crate::node::migrate;
 use crate::ring::record::Record;
 use crate::ring::view::View;
 use crate::storage::{Batch, DamageMarker, DamageSite, SharedStorage, Space, Storage, StoreError, survives_restart};
@@ -77,7 +76,7 @@ enum Obstacle {
 
 /// Returns true if a node with this record can copy a damaged partition from another node.
 fn is_possible(record: &Record) -> bool {
-    record.has(Capability::Repairs) && record.layout.replicas > 1 && record.layout.members.len() > 1
+    record.layout.replicas > 1 && record.layout.members.len() > 1
 }
 
 pub(super) async fn pause_before_retry() {
@@ -142,8 +141,9 @@ async fn repair(
 ) -> Result<u64, Obstacle> {
     let memory_bytes = memory_shares(config).store_bytes;
     let store = open_store(path, memory_bytes)?;
-    let record = ControlState::load(&*store)?.map(|state| state.record).filter(is_possible);
-    let record = record.ok_or(Obstacle::Refused("that needs a second replica and cluster version 10"))?;
+    // A repair precedes the migration, which would stop at the damage.
+    let record = migrate::control_state(&*store)?.map(|state| state.record).filter(is_possible);
+    let record = record.ok_or(Obstacle::Refused("that needs a second replica"))?;
     let (record, counted) = (record.with_current_addresses(config.first_layout()), count_repair(&*store)?);
     if !damage::has_sound_node_records(&*store)? {
         return Err(Obstacle::Refused("the damage is in records that belong to no single partition"));

@@ -30,6 +30,8 @@ use super::tls::{Identity, PeerIdentity, Protocol, Role, TlsError, is_admin, use
 const ANY: &str = "(any)";
 /// Maximum number of resolved addresses tried per host name.
 const ADDRESSES_MAX: usize = 4;
+/// The TLS alert with which a peer refuses all offered ALPN strings (RFC 7301, 3.2).
+const NO_APPLICATION_PROTOCOL: u8 = 120;
 
 /// A failure to open a socket or a link. No half-open link is left behind.
 #[derive(Debug, thiserror::Error)]
@@ -48,6 +50,11 @@ pub enum NetError {
     NotTrusted { addr: String, expected: String, why: String },
     #[error("{addr} refuses this {bearer}: {why}")]
     Refused { addr: String, bearer: PeerIdentity, why: String },
+    #[error(
+        "the node at {addr} runs a release with another protocol; a cluster of 0.4.0 or earlier is upgraded by stopping all \
+         its nodes, and its programs and Rust clients are upgraded with it"
+    )]
+    OtherProtocol { addr: String },
     #[error("cannot reach {addr}: {why}")]
     Unreachable { addr: String, why: String },
     #[error("the endpoint is closed")]
@@ -316,8 +323,10 @@ impl Endpoint {
         for address in addresses {
             match timeout(Duration::from_millis(share_ms), self.try_address(addr, address, expect, repeat)).await {
                 Ok(Ok(link)) => return Ok(link),
-                // The right node answered. A timeout at one of its other addresses must not hide the layout mismatch.
-                Ok(Err(error @ NetError::Tls(TlsError::OtherLayout { .. }))) => return Err(error),
+                // The right node answered. A timeout at one of its other addresses must not hide the mismatch.
+                Ok(Err(error @ (NetError::Tls(TlsError::OtherLayout { .. }) | NetError::OtherProtocol { .. }))) => {
+                    return Err(error);
+                }
                 Ok(Err(error)) => failed = error,
                 Err(_) => failed = NetError::Silent { addr: addr.to_owned(), timeout_ms: share_ms },
             }
@@ -383,6 +392,9 @@ impl Endpoint {
                     error.reason
                 };
                 NetError::NotTrusted { addr, expected: expect.to_owned(), why }
+            }
+            ConnectionError::ConnectionClosed(close) if alert(close.error_code) == Some(NO_APPLICATION_PROTOCOL) => {
+                NetError::OtherProtocol { addr }
             }
             ConnectionError::ConnectionClosed(close) if alert(close.error_code).is_some() => {
                 refused(describe_alert(alert(close.error_code).unwrap_or_default()).to_owned())
@@ -570,7 +582,6 @@ fn describe_alert(alert: u8) -> &'static str {
         45 => "our certificate has expired (or its clock is wrong)",
         48 | 51 => "our certificate is not from its cluster (another authority issued it)",
         112 | 116 => "it requires a different kind of certificate",
-        120 => "it uses a different protocol version",
         _ => "the TLS handshake failed on its side",
     }
 }

@@ -15,6 +15,7 @@ use super::link::{CloseCode, EndedBy, Link, LinkEnd, Route, SendError, Sink};
 use super::options::NetOptions;
 use super::resolve::Resolver;
 use super::tls::{ClusterAuthority, Identity, PeerIdentity, Protocol, Role, TlsError};
+use crate::ring::record::LATEST_VERSION;
 use crate::wire::frame::Class;
 
 pub(crate) const NOW_MS: u64 = 1_790_000_000_000;
@@ -407,13 +408,11 @@ async fn a_refused_dialler_receives_the_reason() {
 }
 
 #[tokio::test]
-async fn nodes_with_different_layouts_are_not_linked_and_older_ones_are() {
+async fn nodes_with_different_layouts_are_not_linked() {
     let authority = authority("shop");
     let placed =
         |name, layout| bind_as(identity(&authority, name, Role::Node).with_layout(layout), NetOptions::default()).0;
     let (a, b, stray) = (placed("a", 7), placed("b", 7), placed("c", 8));
-    // This endpoint has no layout hash, like a client or a node of an older version.
-    let (old, old_addr) = bind(&authority, "old", NetOptions::default());
     let addr = b.local_addr().unwrap().to_string();
     let (sink, _events) = Recorder::new();
     for (one, other) in [(&stray, &b), (&b, &stray)] {
@@ -423,8 +422,44 @@ async fn nodes_with_different_layouts_are_not_linked_and_older_ones_are() {
         assert!(error.to_string().contains("node b") && error.to_string().contains("node c"), "{error}");
     }
     pair(&a, &b, &addr, "b").await;
-    pair(&old, &b, &addr, "b").await;
-    pair(&stray, &old, &old_addr, "old").await;
+}
+
+/// Pretends that a next release exists, which speaks this release's protocol and a newer one.
+#[tokio::test]
+async fn each_pair_negotiates_its_newest_protocol_and_finalization_shuts_out_older_peers() {
+    const NEXT: u16 = LATEST_VERSION + 1;
+    let authority = authority("shop");
+    let speaker = |name, role, newest| identity(&authority, name, role).speaking(LATEST_VERSION..=newest);
+    let node = |name, newest| bind_as(speaker(name, Role::Node, newest).with_layout(7), NetOptions::default());
+    let client = |newest| Endpoint::client(speaker("app", Role::Client, newest), NetOptions::default()).unwrap();
+    let ((a, _), (b, addr), (old, old_addr)) = (node("a", NEXT), node("b", NEXT), node("old", LATEST_VERSION));
+    let negotiated = async |from: &Endpoint, to: &Endpoint, addr: &str| {
+        let link = pair(from, to, addr, to.identity().bearer().name()).await;
+        assert_eq!(link.dialled.protocol(), link.accepted.protocol());
+        link.accepted.protocol()
+    };
+    assert_eq!(negotiated(&old, &b, &addr).await, Protocol::Peer(LATEST_VERSION));
+    assert_eq!(negotiated(&b, &old, &old_addr).await, Protocol::Peer(LATEST_VERSION));
+    assert_eq!(negotiated(&client(NEXT), &old, &old_addr).await, Protocol::Client(LATEST_VERSION));
+
+    b.identity().refuse_peers_below(NEXT);
+    assert_eq!(negotiated(&a, &b, &addr).await, Protocol::Peer(NEXT));
+    assert_eq!(negotiated(&client(NEXT), &b, &addr).await, Protocol::Client(NEXT));
+    assert_eq!(negotiated(&client(LATEST_VERSION), &b, &addr).await, Protocol::Client(LATEST_VERSION));
+    let (sink, _events) = Recorder::new();
+    for refused in [soon(old.dial(&addr, "b", sink.clone())).await, soon(b.dial(&old_addr, "old", sink)).await] {
+        assert!(refused.expect_err("the older version is over").to_string().contains("the cluster's version"));
+    }
+}
+
+#[tokio::test]
+async fn a_dial_without_a_common_protocol_says_how_to_upgrade() {
+    let authority = authority("shop");
+    let (_node, addr) = bind(&authority, "a", NetOptions::default());
+    let outdated = identity(&authority, "app", Role::Client).speaking(5..=10);
+    let (client, (sink, _events)) = (Endpoint::client(outdated, NetOptions::default()).unwrap(), Recorder::new());
+    let error = soon(client.dial_any(&addr, sink)).await.unwrap_err();
+    assert!(matches!(error, NetError::OtherProtocol { .. }), "{error}");
 }
 
 #[tokio::test]
@@ -436,41 +471,15 @@ async fn two_nodes_are_of_other_clusters_only_if_both_have_an_id_and_the_ids_dif
         bind_as(identity, NetOptions::default())
     };
     for (dialling, accepting, expected) in [
-        (Some(1), Some(1), Protocol::PeerV10),
-        (None, Some(1), Protocol::PeerV10),
-        (Some(1), None, Protocol::PeerV10),
-        (Some(1), Some(2), Protocol::OtherCluster),
-        (Some(0), Some(2), Protocol::OtherCluster),
+        (Some(1), Some(1), Protocol::Peer(LATEST_VERSION)),
+        (None, Some(1), Protocol::Peer(LATEST_VERSION)),
+        (Some(1), None, Protocol::Peer(LATEST_VERSION)),
+        (Some(1), Some(2), Protocol::OtherCluster(LATEST_VERSION)),
+        (Some(0), Some(2), Protocol::OtherCluster(LATEST_VERSION)),
     ] {
         let ((a, _), (b, addr)) = (bind("a", dialling), bind("b", accepting));
         let link = pair(&a, &b, &addr, "b").await;
         assert_eq!([link.dialled.protocol(), link.accepted.protocol()], [expected; 2], "{dialling:?} {accepting:?}");
-    }
-}
-
-#[tokio::test]
-async fn each_pair_negotiates_its_newest_protocol_and_finalization_shuts_out_version_5_peers() {
-    let authority = authority("shop");
-    let new = |name| bind_as(identity(&authority, name, Role::Node).with_layout(7), NetOptions::default());
-    let ((a, _), (b, addr), (old, old_addr)) = (new("a"), new("b"), bind(&authority, "old", NetOptions::default()));
-    let client = Endpoint::client(identity(&authority, "app", Role::Client), NetOptions::default()).unwrap();
-    let (old_client, _) = bind_as(identity(&authority, "app", Role::Client), NetOptions::default());
-    let negotiated = async |from: &Endpoint, to: &Endpoint, addr: &str| {
-        let link = pair(from, to, addr, to.identity().bearer().name()).await;
-        assert_eq!(link.dialled.protocol(), link.accepted.protocol());
-        link.accepted.protocol()
-    };
-    assert_eq!(negotiated(&old, &b, &addr).await, Protocol::PeerV5);
-    assert_eq!(negotiated(&b, &old, &old_addr).await, Protocol::PeerV5);
-    assert_eq!(negotiated(&client, &old, &old_addr).await, Protocol::ClientV5);
-
-    b.identity().refuse_peers_below(6);
-    assert_eq!(negotiated(&a, &b, &addr).await, Protocol::PeerV10);
-    assert_eq!(negotiated(&client, &b, &addr).await, Protocol::ClientV10);
-    assert_eq!(negotiated(&old_client, &b, &addr).await, Protocol::ClientV5);
-    let (sink, _events) = Recorder::new();
-    for refused in [soon(old.dial(&addr, "b", sink.clone())).await, soon(b.dial(&old_addr, "old", sink)).await] {
-        assert!(refused.expect_err("version 5 is over").to_string().contains("finalized"));
     }
 }
 

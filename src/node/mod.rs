@@ -23,6 +23,7 @@
 //! commands ───── control              agrees on the cluster record and advances layout changes
 //! ACL changes ── users                replicates the users and their rights
 //! checkpoints ── backup               decides what a backup contains, and prepares restored stores
+//! old stores ─── migrate              converts the stores of earlier releases
 //! datagrams ──┬── membership           detects which members are up (SWIM)
 //!             └── clock_sync           corrects a wall clock that is far from the cluster's median
 //! ```
@@ -64,6 +65,7 @@ pub(crate) mod last_stop;
 pub(crate) mod limits;
 pub(crate) mod log_records;
 pub mod membership;
+pub(crate) mod migrate;
 pub(crate) mod policies;
 mod probes;
 pub mod read_repair;

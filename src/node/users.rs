@@ -3,7 +3,7 @@
 //! ```text
 //! change:        fsync here --Entries--> every member: merge, fsync --Stored--> the outcome for the client
 //! anti-entropy:  --Summary--> a member with another table --Entries ..., Summary--> merge, fsync
-//! Meta 'U'  ->   UsersState; its first byte is 7 if a user has rules for single commands
+//! Meta 'U'  ->   UsersState
 //! ```
 //!
 //! A node that starts with an empty store cannot tell a new cluster from the loss of its disk, so its table counts as
@@ -16,16 +16,15 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::in_turn::in_turn;
-use super::replica::decode;
-use crate::data::acl::table::{Entry, EntryV7, Table, Writer};
+use crate::data::acl::table::{Entry, Table, Writer};
 use crate::data::acl::user::User;
 use crate::data::id::{NodeId, hash64};
 use crate::storage::{Batch, Space, Storage, StoreError};
 use crate::wire::codec;
 use crate::wire::users::UsersMessage;
 
-/// The storage key of [`UsersState`]. Tidewater's first release never reads it, so it does not prevent a downgrade.
-const KEY: &[u8] = b"U";
+/// The storage key of [`UsersState`].
+pub(super) const KEY: &[u8] = b"U";
 /// The interval of [`UserSync::tick`], at which unconfirmed changes are resent.
 pub(crate) const TICK_US: u64 = 250_000;
 /// The interval at which a node sends a few peers the hash of its user table, once that table is known to be complete.
@@ -52,23 +51,16 @@ impl UsersState {
     /// Reads the stored state, if there is one.
     pub(crate) fn load(store: &dyn Storage) -> Result<Option<Self>, StoreError> {
         let Some(bytes) = store.get(Space::Meta, KEY)? else { return Ok(None) };
-        if !codec::is_v7(&bytes) {
-            return decode(&bytes, "the table of users").map(Some);
-        }
-        let (entries, is_complete) = codec::decode_v7(&bytes, codec::MESSAGE_BYTES_MAX).map_err(|error| {
-            StoreError::Corrupt { doing: "decoding the table of users", message: error.to_string() }
-        })?;
-        Ok(Some(Self { table: Table::from_v7(entries), is_complete }))
+        let state = codec::decode_v7(&bytes, codec::MESSAGE_BYTES_MAX);
+        state
+            .map(Some)
+            .map_err(|error| StoreError::Corrupt { doing: "decoding the table of users", message: error.to_string() })
     }
 
     /// Returns the batch that stores this state. The commit must be fsynced.
     pub(crate) fn batch(&self) -> Batch {
         let mut batch = Batch::new();
-        let bytes = match self.table.to_v7() {
-            Some(entries) => codec::encode_v7(&(entries, self.is_complete)),
-            None => codec::encode(self),
-        };
-        batch.put(Space::Meta, KEY, bytes);
+        batch.put(Space::Meta, KEY, codec::encode_v7(self));
         batch
     }
 }
@@ -80,12 +72,8 @@ pub(crate) struct Members {
     pub others: Vec<NodeId>,
     /// The members of `others` that this node considers up.
     pub up: BTreeSet<NodeId>,
-    /// True once the cluster version allows users.
-    pub is_finalized: bool,
-    /// True once the cluster version allows rules for single commands.
-    pub allows_command_rules: bool,
-    /// True if a member runs the first release, which proves that the cluster has no users.
-    pub has_old_release: bool,
+    /// False while this node has neither found nor founded its cluster.
+    pub is_founded: bool,
     /// True while this node lists no other member but may have lost the record of a larger cluster.
     pub may_be_more: bool,
 }
@@ -107,8 +95,6 @@ impl Confirmed {
 /// The reason why a change was not made.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum WriteError {
-    NotFinalized,
-    NoCommandRules,
     Incomplete,
     TableFull,
     Busy,
@@ -133,7 +119,7 @@ struct PendingChange {
 
 impl PendingChange {
     fn send(&self, members: &Members, out: &mut UsersOutbox) {
-        let message = UsersMessage::entries(Some(self.ticket), self.entries.clone());
+        let message = UsersMessage::Entries { ticket: Some(self.ticket), entries: self.entries.clone() };
         let unconfirmed = members.others.iter().filter(|member| !self.confirmed.contains(member));
         out.sends.extend(unconfirmed.map(|member| (*member, message.clone())));
     }
@@ -184,8 +170,7 @@ impl UserSync {
     }
 
     fn measure(&mut self) {
-        let table = &self.state.table;
-        let bytes = table.to_v7().map_or_else(|| codec::encode(table), |entries| codec::encode_v7(&entries));
+        let bytes = codec::encode_v7(&self.state.table);
         (self.digest, self.table_bytes) = (hash64(&bytes), bytes.len());
     }
 
@@ -199,12 +184,8 @@ impl UserSync {
         out: &mut UsersOutbox,
     ) -> Result<u64, WriteError> {
         let only_removes = || users.iter().all(|(name, user)| user.is_within(&self.state.table.user(name)));
-        if !self.state.is_complete {
+        if !self.state.is_complete || !members.is_founded {
             return Err(WriteError::Incomplete);
-        } else if !members.is_finalized {
-            return Err(WriteError::NotFinalized);
-        } else if !members.allows_command_rules && users.iter().any(|(_, user)| user.has_command_rules()) {
-            return Err(WriteError::NoCommandRules);
         } else if self.is_full() && !only_removes() {
             return Err(WriteError::TableFull);
         } else if self.pending.len() >= PENDING_MAX {
@@ -288,10 +269,6 @@ impl UserSync {
                 out.sends.extend(ticket.map(|ticket| (from, UsersMessage::Stored { ticket })));
             }
             UsersMessage::Entries { .. } => {}
-            UsersMessage::EntriesV7 { ticket, entries } => {
-                let entries = entries.into_iter().map(|(name, entry)| (name, entry.into())).collect();
-                self.handle(now_us, from, UsersMessage::Entries { ticket, entries }, members, out);
-            }
             UsersMessage::Stored { ticket } => {
                 if let Some(change) = self.pending.iter_mut().find(|change| change.ticket == ticket && is_member) {
                     change.confirmed.insert(from);
@@ -309,10 +286,10 @@ impl UserSync {
         let (mut page, mut page_bytes) = (Vec::new(), 0);
         let mut entries = self.state.table.entries().peekable();
         while let Some((name, entry)) = entries.next() {
-            page_bytes += name.len() + codec::encode(&EntryV7::from(entry.clone())).len();
+            page_bytes += name.len() + codec::encoded_len(entry);
             page.push((name.clone(), entry.clone()));
             if page_bytes >= PAGE_BYTES || entries.peek().is_none() {
-                out.sends.push((to, UsersMessage::entries(None, std::mem::take(&mut page))));
+                out.sends.push((to, UsersMessage::Entries { ticket: None, entries: std::mem::take(&mut page) }));
                 page_bytes = 0;
             }
         }
@@ -329,8 +306,8 @@ impl UserSync {
         let all = members.others.len() + 1;
         if !self.state.is_complete && !members.may_be_more {
             let empty = 1 + members.others.iter().filter(|member| self.incomplete_peers.contains(member)).count();
-            // A new cluster must start without waiting for every member. A finalized cluster is not new.
-            if empty == all || (!members.is_finalized && (empty > all / 2 || members.has_old_release)) {
+            // A new cluster must start without waiting for every member. A founded cluster is not new.
+            if empty == all || (!members.is_founded && empty > all / 2) {
                 self.complete(out);
             }
         }
@@ -352,8 +329,8 @@ mod tests {
     use crate::data::acl::rules::{self, Rule};
     use crate::storage::MemoryStore;
 
-    fn members(others: u64, is_finalized: bool) -> Members {
-        Members { others: (1..=others).map(NodeId).collect(), is_finalized, ..Members::default() }
+    fn members(others: u64, is_founded: bool) -> Members {
+        Members { others: (1..=others).map(NodeId).collect(), is_founded, ..Members::default() }
     }
 
     /// Returns true if a node that started empty marks its user table complete once `empty_peers` report empty tables.
@@ -374,7 +351,6 @@ mod tests {
         assert!(!completes(&members(2, false), &[9]), "that node is not a member");
         assert!(!completes(&members(4, false), &[1, 1]) && completes(&members(4, false), &[1, 2]));
         assert!(!completes(&members(2, true), &[1]) && completes(&members(2, true), &[1, 2]));
-        assert!(completes(&Members { has_old_release: true, ..members(2, false) }, &[]));
     }
 
     #[test]
@@ -388,21 +364,17 @@ mod tests {
     }
 
     #[test]
-    fn command_rules_need_version_7_and_keep_their_encodings() {
+    fn the_stored_table_keeps_its_encoding() {
         let rules = [b"+get", b"-del"].map(|rule| Rule::parse(rule).unwrap());
         let user = rules::apply(&User::initial_default(), &rules, Default::default()).unwrap();
         let mut sync = UserSync::new(UsersState { is_complete: true, ..UsersState::default() }, 8);
         let mut out = UsersOutbox::default();
-        for (allows_command_rules, expected) in [(false, Err(WriteError::NoCommandRules)), (true, Ok(8))] {
-            let members = Members { allows_command_rules, ..members(1, true) };
-            assert_eq!(sync.write(0, vec![("a".into(), user.clone())], &members, &mut out), expected);
-        }
+        assert_eq!(sync.write(0, vec![("a".into(), user)], &members(1, true), &mut out), Ok(8));
         let store = MemoryStore::new();
         store.commit(&sync.state.batch(), true).unwrap();
         let entries =
             "01016101080101080103676574010364656c010101010000000000000000000000000000000000001f01012a01012a01012a00";
         assert_eq!(hex::encode(store.get(Space::Meta, KEY).unwrap().unwrap()), format!("07{entries}01"));
-        assert_eq!(hex::encode(codec::encode_v6(&out.sends[0].1)), format!("06030108{entries}"));
         assert_eq!(UsersState::load(&store), Ok(Some(sync.state)));
     }
 

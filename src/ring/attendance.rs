@@ -15,7 +15,7 @@ use crate::data::id::{NodeId, Partition, StoreId};
 /// The record keeps this many fenced stores of one member. A node that has known an older one still refuses it.
 const FENCED_STORES_MAX: usize = 16;
 
-/// What the members have agreed about those that do not take part. It is empty below cluster version 10.
+/// What the members have agreed about those that do not take part.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Attendance {
     pub absent: BTreeMap<NodeId, Absent>,

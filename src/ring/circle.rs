@@ -13,7 +13,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::capability::Capability;
 use super::record::{Change, CommandError, Phase, Record};
 use super::view::View;
 use crate::data::id::{NodeId, Partition};
@@ -42,21 +41,10 @@ impl Fallbacks {
 
 impl Record {
     /// Returns the record that begins the change to `wanted`.
-    pub(super) fn with_fallbacks(
-        &self,
-        wanted: Fallbacks,
-        is_up: impl Fn(NodeId) -> bool,
-    ) -> Result<Self, CommandError> {
-        if !self.has(Capability::Circles) {
-            return Err(CommandError::Invalid(format!(
-                "circles need cluster version {}; run `tidewater upgrade finalize` first",
-                Capability::Circles.version()
-            )));
-        }
+    pub(super) fn with_fallbacks(&self, wanted: Fallbacks) -> Result<Self, CommandError> {
         if !self.is_stable() {
             return Err(CommandError::InProgress);
         }
-        self.check_up_for(&self.layout, is_up)?;
         let fallbacks = if wanted == Fallbacks::Circle { wanted } else { Fallbacks::Widening };
         Ok(Self {
             fallbacks,
@@ -91,13 +79,12 @@ impl View {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ring::record::Command;
     use crate::ring::record::tests::layout;
-    use crate::ring::record::{Command, LATEST_VERSION};
-    use crate::ring::record_encoding::EncodedRecord;
 
     fn nine_members() -> Record {
         let layout = layout(3, &["a", "b", "c", "d", "e", "f", "g", "h", "i"]);
-        Record { version: LATEST_VERSION, epoch: 1, ..Record::first(layout) }
+        Record::first(layout).successor()
     }
 
     /// Returns the size of a circle in each record of the change to `wanted`, and the last record.
@@ -106,7 +93,6 @@ mod tests {
         let records: Vec<Record> = std::iter::successors(first, Record::advanced).collect();
         for record in &records {
             assert!(record.reflects(&Command::SetFallbacks(wanted)));
-            assert_eq!(&Record::from(EncodedRecord::from(record.clone())), record);
         }
         let sizes = records.iter().map(|record| View::of_record(record).circle(Partition(0)).count()).collect();
         (sizes, records[records.len() - 1].clone())
@@ -136,13 +122,9 @@ mod tests {
     }
 
     #[test]
-    fn the_setting_needs_version_8_and_until_version_10_every_member() {
+    fn the_setting_changes_while_a_member_is_down() {
         let (record, command) = (nine_members(), Command::SetFallbacks(Fallbacks::Circle));
         let down = record.layout.members[0].clone();
         assert!(record.after(&command, |node| node != down.id).is_ok());
-        let refusal = Record { version: 9, ..record.clone() }.after(&command, |node| node != down.id);
-        assert_eq!(refusal, Err(CommandError::MembersDown(vec![down.name])));
-        let refusal = Record { version: 7, ..record }.after(&command, |_| true).unwrap_err();
-        assert!(refusal.to_string().contains("upgrade finalize"), "{refusal}");
     }
 }

@@ -27,12 +27,9 @@ pub(crate) mod policy;
 pub(crate) mod record;
 pub(crate) mod recovery;
 pub mod slot;
-#[doc(hidden)]
 pub mod table;
-#[doc(hidden)]
 pub mod view;
 
 mod assign;
 mod fair;
-mod record_encoding;
 mod transition;

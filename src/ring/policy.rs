@@ -6,7 +6,6 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::capability::Capability;
 use super::layout::Layout;
 use super::record::{CommandError, Record};
 use crate::data::choices::{Choices, KeyPolicy, Rule, check_fallback};
@@ -41,18 +40,10 @@ impl fmt::Display for Policy {
     }
 }
 
-/// Fails unless a cluster at `version` may have policies that make the keys `serial` serial, and give others these `levels`.
-pub(crate) fn validate(
-    serial: &BTreeSet<Policy>,
-    levels: &BTreeMap<Policy, Choices>,
-    version: u16,
-) -> Result<(), CommandError> {
+/// Fails unless a cluster may have policies that make the keys `serial` serial, and give others these `levels`.
+pub(crate) fn validate(serial: &BTreeSet<Policy>, levels: &BTreeMap<Policy, Choices>) -> Result<(), CommandError> {
     let all = || serial.iter().chain(levels.keys());
-    let needed = if levels.is_empty() { Capability::SerialPolicies } else { Capability::LevelPolicies }.version();
     Err(CommandError::BadPolicy(match all().map(|policy| policy.prefix.len()).max() {
-        Some(_) if version < needed => {
-            format!("such policies need cluster version {needed}; run `tidewater upgrade finalize` first")
-        }
         Some(bytes) if bytes > PREFIX_BYTES_MAX => {
             format!("the prefix has {bytes} bytes; at most {PREFIX_BYTES_MAX} are allowed")
         }
@@ -96,7 +87,7 @@ impl Record {
                 next.levels.insert(policy.clone(), choices);
             }
         }
-        validate(&next.policies, &next.levels, next.version)?;
+        validate(&next.policies, &next.levels)?;
         Ok(next)
     }
 
@@ -137,9 +128,8 @@ mod tests {
     use crate::data::choices::Choice;
     use crate::data::consistency::Level;
     use crate::data::id::NodeId;
-    use crate::ring::record::SNAPSHOTS_VERSION;
+    use crate::ring::record::Command;
     use crate::ring::record::tests::finalized;
-    use crate::ring::record::{Command, RECORD_VERSION};
     use crate::ring::recovery::Recovery;
     use crate::ring::view::View;
 
@@ -171,14 +161,13 @@ mod tests {
     }
 
     #[test]
-    fn policies_are_limited_and_need_version_7() {
+    fn policies_are_limited() {
         let empty = finalized(1, &["a"]);
         let full = (0..64).fold(empty.clone(), |record, byte| add(&record, 0, vec![byte; 256]).unwrap());
         for (refused, cause) in [
             (add(&full, 0, "x"), "at most 64"),
             (add(&empty, 0, vec![0; 257]), "at most 256"),
             (add(&empty, 16, "x"), "0 to 15"),
-            (add(&Record { version: RECORD_VERSION, ..empty }, 0, "x"), "upgrade finalize"),
         ] {
             assert!(refused.unwrap_err().to_string().contains(cause), "{cause}");
         }
@@ -210,7 +199,6 @@ mod tests {
             (set(&record, "x", Choices { read: Some(Level::Any), ..none }), "READ any"),
             (set(&record, "x", Choices { durable: Choice::On(Level::All), ..none }), "raise WRITE"),
             (set(&record, "x", Choices { fallback: Choice::On(Level::Count(4)), ..none }), "FALLBACK 4"),
-            (set(&Record { version: SNAPSHOTS_VERSION, ..record.clone() }, "x", one), "version 8"),
         ] {
             assert!(refused.unwrap_err().to_string().contains(cause), "{cause}");
         }

@@ -15,7 +15,6 @@ use super::capability::Capability;
 use super::circle::Fallbacks;
 use super::layout::{Layout, Member};
 use super::policy::{self, Policy};
-use super::record_encoding::EncodedRecord;
 use super::recovery::{EPOCH_LEAP, Recovery};
 use super::view::View;
 use crate::data::choices::{Choices, Rule};
@@ -35,8 +34,27 @@ pub(crate) const OUTCOMES_VERSION: u16 = 8;
 pub(crate) const PROVENANCE_VERSION: u16 = 9;
 /// The cluster version in which an operation has one whole effect, although it has several attempts or several writes.
 pub(crate) const WHOLE_EFFECTS_VERSION: u16 = 10;
+/// The oldest cluster (protocol) version that this program supports. A release keeps the version of its predecessor, so
+/// that nodes can be upgraded one at a time.
+pub(crate) const OLDEST_VERSION: u16 = 11;
 /// The newest cluster (protocol) version that this program supports.
-pub(crate) const LATEST_VERSION: u16 = WHOLE_EFFECTS_VERSION;
+pub(crate) const LATEST_VERSION: u16 = 11;
+
+/// How far the members are known to agree on a record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Standing {
+    /// A new or emptied node has derived the record from its configuration. The cluster may have another one.
+    Unfounded,
+    /// A majority of the members serves under the record until all members have met. No vote has chosen it, so it binds
+    /// no other member.
+    Provisional,
+    /// A vote has chosen the record.
+    Agreed,
+}
+
+/// An optional part of a [`Record`]. A later release adds one as a variant, so a record without it keeps its bytes.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum RecordPart {}
 
 /// A step of a layout change. A phase ends when every member that is neither evicted (declared dead) nor absent has
 /// finished it, so those members are at most one phase apart. A write made in one phase reaches the owners that serve
@@ -83,15 +101,17 @@ pub(crate) struct Change {
     pub other: Layout,
 }
 
-/// The cluster record: the protocol version, layout and layout-change progress on which the members agree.
+/// The cluster record: the protocol version, layout and layout-change progress on which the members agree. The
+/// fields are part of the store format.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(from = "EncodedRecord", into = "EncodedRecord")]
 pub(crate) struct Record {
     /// The [`Layout::hash`] of the cluster's first layout. Nodes with different origins refuse each other.
     pub origin: u64,
-    /// The record's revision number, which rises with every operator command and every phase of a layout change. 0 for
-    /// the record that the configuration file implies, and for a provisional one.
+    /// The record's revision number, which rises with every operator command and every phase of a layout change. 0
+    /// until the members have agreed on a record.
     pub epoch: u64,
+    /// Distinguishes the two [standings](Standing) of epoch 0.
+    pub has_majority: bool,
     /// The latest epoch (revision of this record) that every present member is known to have reached. A message from an
     /// earlier epoch comes from a node that is absent or has lost its record, and is ignored.
     pub settled: u64,
@@ -105,18 +125,18 @@ pub(crate) struct Record {
     /// The epoch (revision of this record) in which each member joined, unless it belongs to the first layout. It
     /// distinguishes a member from an earlier one of the same name.
     pub joined: BTreeMap<NodeId, u64>,
-    /// The policies that make keys serial. Empty below cluster version 7.
+    /// The policies that make keys serial.
     pub policies: BTreeSet<Policy>,
-    /// The policies that give keys other levels. Empty below cluster version 8.
+    /// The policies that give keys other levels.
     pub levels: BTreeMap<Policy, Choices>,
-    /// A random number that distinguishes new clusters with the same first layout. It is 0 in an upgraded cluster,
-    /// because an earlier release must be able to read the votes of an interrupted finalization.
+    /// A random number that distinguishes clusters with the same first layout. It is 0 in a cluster that was restored, or
+    /// that had data before it had a record.
     pub salt: u64,
-    /// Always `All` below cluster version 8.
     pub fallbacks: Fallbacks,
-    /// The keyspace events that the nodes publish. Empty below cluster version 9.
+    /// The keyspace events that the nodes publish.
     pub notified: Notified,
     pub attendance: Attendance,
+    pub parts: Vec<RecordPart>,
 }
 
 /// A layout change with the facts that a [`Layout`] cannot hold.
@@ -147,26 +167,21 @@ pub(crate) enum Command {
         node: NodeId,
         accept_data_loss: bool,
     },
-    /// Evicts members by the votes of all others, which need not be a majority. Every survivor must support protocol 7.
+    /// Evicts members by the votes of all others, which need not be a majority.
     Recover(Recovery),
-    /// This and the following variant need cluster version 7.
     AddPolicy(Policy),
     RemovePolicy(Policy),
-    /// This and the following variant need cluster version 8.
     SetFallbacks(Fallbacks),
     SetLevels(Policy, Choices),
-    /// Needs cluster version 9.
     SetNotified(Notified),
-    /// Like `Apply`, and evicts members in the same step. Needs cluster version 10.
+    /// Like `Apply`, and evicts members in the same step.
     Begin(Transition),
 }
 
 /// The reason why a [`Command`] was not carried out.
 #[derive(Clone, PartialEq, Eq, Debug, Error, Serialize, Deserialize)]
 pub(crate) enum CommandError {
-    #[error(
-        "the cluster runs at version {FIRST_VERSION}, which has a fixed layout; run `tidewater upgrade finalize` first"
-    )]
+    #[error("this new cluster waits for a member, which `tidewater status` names; nothing was changed")]
     NotFinalized,
     #[error("another layout change is in progress; wait for it, or run `tidewater layout abort`")]
     InProgress,
@@ -209,13 +224,14 @@ pub(crate) enum CommandError {
 }
 
 impl Record {
-    /// Returns the record of a cluster that has only its configured layout.
+    /// Returns the unfounded record of a node that has only its configured layout.
     pub(crate) fn first(layout: Layout) -> Self {
         Self {
             origin: layout.hash(),
             epoch: 0,
+            has_majority: false,
             settled: 0,
-            version: FIRST_VERSION,
+            version: LATEST_VERSION,
             layout,
             change: None,
             evicted: BTreeSet::new(),
@@ -226,6 +242,7 @@ impl Record {
             fallbacks: Fallbacks::All,
             notified: Notified::NONE,
             attendance: Attendance::FULL,
+            parts: Vec::new(),
         }
     }
 
@@ -234,34 +251,38 @@ impl Record {
         capability.is_in(self.version)
     }
 
-    /// Returns false for the record of a new or emptied node that has not found or founded its cluster yet.
-    pub(crate) fn is_founded(&self) -> bool {
-        self.has(Capability::Record)
+    pub(crate) fn standing(&self) -> Standing {
+        match (self.epoch, self.has_majority) {
+            (0, false) => Standing::Unfounded,
+            (0, true) => Standing::Provisional,
+            _ => Standing::Agreed,
+        }
     }
 
-    /// Returns true for the record under which a majority of a new cluster serves until all members have met. No vote has
-    /// chosen it, so it binds no other member.
+    /// Returns false for the record of a new or emptied node that has not found or founded its cluster yet.
+    pub(crate) fn is_founded(&self) -> bool {
+        self.standing() != Standing::Unfounded
+    }
+
     pub(crate) fn is_provisional(&self) -> bool {
-        self.epoch == 0 && self.has(Capability::Record)
+        self.standing() == Standing::Provisional
     }
 
     /// Returns the version on which the members have agreed. A node refuses peers below it.
     pub(crate) fn agreed_version(&self) -> u16 {
-        if self.is_provisional() { FIRST_VERSION } else { self.version }
+        if self.standing() == Standing::Agreed { self.version } else { OLDEST_VERSION }
     }
 
-    /// Turns a provisional record into the one that the configuration implies, and returns true if it was provisional.
-    pub(crate) fn revoke_provisional(&mut self) -> bool {
-        let is_provisional = self.is_provisional();
-        if is_provisional {
-            (self.version, self.salt) = (FIRST_VERSION, 0);
+    /// Turns a provisional record into the unfounded one that the configuration implies.
+    pub(crate) fn revoke_provisional(&mut self) {
+        if self.is_provisional() {
+            (self.has_majority, self.version, self.salt) = (false, LATEST_VERSION, 0);
         }
-        is_provisional
     }
 
     /// Returns the values that differ between any two records that one node holds in turn.
-    pub(crate) fn revision(&self) -> (u64, u16, u64) {
-        (self.epoch, self.version, self.salt)
+    pub(crate) fn revision(&self) -> (u64, Standing, u16, u64) {
+        (self.epoch, self.standing(), self.version, self.salt)
     }
 
     /// Returns the number that distinguishes this cluster from others with the same origin. A record of epoch 0 has
@@ -355,15 +376,12 @@ impl Record {
         match command {
             Command::Finalize if !self.is_stable() => Err(CommandError::InProgress),
             Command::Finalize => Ok(Self { version: LATEST_VERSION, ..self.successor() }),
+            _ if !self.is_founded() => Err(CommandError::NotFinalized),
             Command::AddPolicy(policy) => self.with_policy(policy, Some(Rule::Serial)),
             Command::SetLevels(policy, choices) => self.with_policy(policy, Some(Rule::Levels(*choices))),
             Command::RemovePolicy(policy) => self.with_policy(policy, None),
-            Command::SetFallbacks(wanted) => self.with_fallbacks(*wanted, is_up),
-            Command::SetNotified(_) if !self.has(Capability::Notifications) => Err(CommandError::BadPolicy(
-                "keyspace notifications need cluster version 9; run `tidewater upgrade finalize` first".into(),
-            )),
+            Command::SetFallbacks(wanted) => self.with_fallbacks(*wanted),
             Command::SetNotified(notified) => Ok(Self { notified: *notified, ..self.successor() }),
-            _ if !self.has(Capability::Record) => Err(CommandError::NotFinalized),
             Command::Apply(layout) => self.after_apply(layout, is_up),
             Command::Begin(transition) => self.after_begin(transition, is_up),
             Command::Abort { version } => self.after_abort(*version, is_up),
@@ -388,7 +406,7 @@ impl Record {
         let is_valid = |layout: &Layout| layout.validate().is_ok() && layout.partitions == self.layout.partitions;
         is_valid(&self.layout)
             && self.change.as_ref().is_none_or(|change| is_valid(&change.other))
-            && policy::validate(&self.policies, &self.levels, self.version).is_ok()
+            && policy::validate(&self.policies, &self.levels).is_ok()
     }
 
     /// Returns true if all owners of some partition are evicted (declared dead), so that no node can take over its data.
@@ -400,14 +418,14 @@ impl Record {
         }
     }
 
-    pub(super) fn successor(&self) -> Self {
-        Self { epoch: self.epoch + 1, ..self.clone() }
+    /// Returns this record in the next epoch.
+    pub(crate) fn successor(&self) -> Self {
+        Self { epoch: self.epoch + 1, has_majority: false, ..self.clone() }
     }
 
     fn after_apply(&self, layout: &Layout, is_up: impl Fn(NodeId) -> bool) -> Result<Self, CommandError> {
         let moves_data = layout.hash() != self.layout.hash();
-        let is_busy = if self.has(Capability::Absences) { self.change.is_some() } else { !self.is_stable() };
-        if moves_data && is_busy {
+        if moves_data && self.change.is_some() {
             return Err(CommandError::InProgress);
         }
         if layout.version != self.layout.version + 1 || layout.parent != self.layout.hash() {
@@ -429,11 +447,6 @@ impl Record {
 
     fn after_begin(&self, transition: &Transition, is_up: impl Fn(NodeId) -> bool) -> Result<Self, CommandError> {
         let Transition { layout, evicted, accept_data_loss, joiners } = transition;
-        if !self.has(Capability::Absences) {
-            let version = Capability::Absences.version();
-            let advice = format!("it needs cluster version {version}; run `tidewater upgrade finalize` first");
-            return Err(CommandError::Invalid(advice));
-        }
         if evicted.is_empty() && joiners.is_empty() {
             return self.after_apply(layout, is_up);
         }
@@ -460,10 +473,9 @@ impl Record {
     }
 
     /// Fails if a member is down without which the change to `layout` cannot end. That is a member which must hand its data
-    /// over and leave or, below cluster version 10, any member.
+    /// over and leave.
     pub(crate) fn check_up_for(&self, layout: &Layout, is_up: impl Fn(NodeId) -> bool) -> Result<(), CommandError> {
-        let is_needed = |one: &&Member| !self.has(Capability::Absences) || layout.member(one.id).is_none();
-        let down = self.active().filter(is_needed).filter(|one| !is_up(one.id));
+        let down = self.active().filter(|one| layout.member(one.id).is_none() && !is_up(one.id));
         let down: Vec<String> = down.map(|one| one.name.clone()).collect();
         if down.is_empty() { Ok(()) } else { Err(CommandError::MembersDown(down)) }
     }
@@ -491,7 +503,7 @@ impl Record {
         }
         change.phase = Phase::Drain;
         let is_dropped = |node: &NodeId| self.layout.member(*node).is_some() && change.other.member(*node).is_none();
-        next.attendance.keeps_evicted = self.has(Capability::Absences) && self.evicted.iter().any(is_dropped);
+        next.attendance.keeps_evicted = self.evicted.iter().any(is_dropped);
         let joining = change.other.members.iter().map(|one| one.id).filter(|node| self.layout.member(*node).is_none());
         next.evicted.extend(joining.filter(|node| !is_up(*node)));
         Ok(next)
@@ -588,7 +600,7 @@ pub(crate) mod tests {
     }
 
     pub(crate) fn finalized(replicas: u8, names: &[&str]) -> Record {
-        Record::first(layout(replicas, names)).after(&Command::Finalize, |_| true).expect("always allowed")
+        Record::first(layout(replicas, names)).successor()
     }
 
     fn apply(record: &Record, names: &[&str]) -> Command {
@@ -626,7 +638,6 @@ pub(crate) mod tests {
         assert_eq!(Record::first(before.layout.clone()).after(&first, |_| true), Err(CommandError::NotFinalized));
         let c_down = |node| node != NodeId::from_name("c");
         let refusal = Err(CommandError::MembersDown(vec!["c".into()]));
-        assert_eq!(Record { version: PROVENANCE_VERSION, ..before.clone() }.after(&first, c_down), refusal);
         assert_eq!(before.after(&apply(&before, &["a", "b", "d"]), c_down), refusal, "c would leave with its data");
         assert!(before.after(&first, c_down).is_ok());
         let steps = steps(before.after(&first, |_| true).expect("all are up"));
@@ -635,8 +646,8 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn version_6_changes_layouts_and_is_finalized_only_between_changes() {
-        let before = Record { version: RECORD_VERSION, ..finalized(3, &["a", "b", "c"]) };
+    fn an_upgrade_is_finalized_only_between_changes() {
+        let before = finalized(3, &["a", "b", "c"]);
         let steps = steps(before.after(&apply(&before, &["a", "b", "c", "d"]), |_| true).expect("all are up"));
         assert_eq!(steps[0].after(&Command::Finalize, |_| true), Err(CommandError::InProgress));
         assert_eq!(steps[6].after(&Command::Finalize, |_| true).map(|record| record.version), Ok(LATEST_VERSION));

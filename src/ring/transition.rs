@@ -26,6 +26,7 @@ use crate::data::op::Key;
 #[derive(Debug)]
 pub(super) struct Epoch {
     number: u64,
+    is_founded: bool,
     origin: u64,
     policies: Vec<Arc<KeyPolicy>>,
     fallbacks: Fallbacks,
@@ -47,6 +48,7 @@ pub(super) struct Epoch {
 impl Epoch {
     pub(super) const FIRST: Self = Self {
         number: 0,
+        is_founded: true,
         origin: 0,
         policies: Vec::new(),
         fallbacks: Fallbacks::All,
@@ -70,6 +72,7 @@ impl View {
         let other_zones = change.iter().flat_map(|(_, other)| other.zone_names());
         let epoch = Epoch {
             number: record.epoch,
+            is_founded: record.is_founded(),
             origin: record.origin ^ record.salt,
             policies: record.key_policies().into_iter().map(Arc::new).collect(),
             fallbacks: record.fallbacks,
@@ -101,7 +104,7 @@ impl View {
 
     /// See [`Record::is_founded`].
     pub(crate) fn is_founded(&self) -> bool {
-        self.has(Capability::Record)
+        self.epoch.is_founded
     }
 
     /// Returns the number that identifies the cluster in session tokens. A restore changes it.
@@ -289,7 +292,7 @@ mod tests {
 
     #[test]
     fn in_adjacent_phases_writes_reach_the_owners_that_are_read() {
-        let before = Record::first(layout(3, &["a", "b", "c"])).after(&Command::Finalize, |_| true).expect("allowed");
+        let before = Record::first(layout(3, &["a", "b", "c"])).successor();
         let next = Layout { members: layout(3, &["c", "d", "e", "f"]).members, ..before.layout.successor() };
         let copy = before.after(&Command::Apply(next), |_| true).expect("all are up");
         let records = [before].into_iter().chain(std::iter::successors(Some(copy), Record::advanced));

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use super::capability::Capability;
 use super::layout::{Layout, Member};
-use super::record::{LATEST_VERSION, Record};
+use super::record::Record;
 use super::slot;
 use super::table::Table;
 use super::transition::Epoch;
@@ -48,10 +47,10 @@ impl View {
         Self::with_liveness(layout, up)
     }
 
-    /// Like [`View::new`], which gives the first cluster version, but at the latest one. For tests and benchmarks.
+    /// Like [`View::new`], but of the agreed record of epoch 1. For tests and benchmarks.
     #[doc(hidden)]
     pub fn at_latest_version(layout: Arc<Layout>) -> Self {
-        Self::of_record(&Record { version: LATEST_VERSION, epoch: 1, ..Record::first(Arc::unwrap_or_clone(layout)) })
+        Self::of_record(&Record::first(Arc::unwrap_or_clone(layout)).successor())
     }
 
     /// Creates a view in which `up[i]` is the liveness of `layout.members[i]`. Members beyond the end of `up` are down.
@@ -125,7 +124,7 @@ impl View {
     /// Returns true if `node` coordinates only what no other owner can, because it is catching up, stopping or slow.
     #[inline]
     pub(crate) fn yields(&self, node: NodeId) -> bool {
-        self.asks_to_yield(node) && self.has(Capability::Yielding)
+        self.asks_to_yield(node)
     }
 
     /// Returns the owners of a partition in the order in which they act as its first owner. Those that yield come last.

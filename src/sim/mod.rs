@@ -323,7 +323,6 @@ fn settle(world: &mut World, options: &SimOptions) -> u64 {
     let (begun_us, replies_us) = (world.now_us, convergence::reply_transfer_us(world));
     let mut level_after_us = None;
     while world.violation.is_none() {
-        world.finish_upgrade();
         world.run_until(world.now_us + 500_000);
         let since_us = world.now_us - begun_us;
         if level_after_us.is_none() {

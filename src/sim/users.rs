@@ -44,8 +44,8 @@ struct Node {
     known: Known,
     /// After a wipe: the changes that every other node had, which this node must regain before it serves again.
     owed: Known,
-    /// Until this simulated time, a wiped node does not know that the cluster's upgrade has been finalized.
-    finalized_us: u64,
+    /// Until this simulated time, a wiped node does not know its cluster's record.
+    founded_us: u64,
     cut_until_us: u64,
     tickets: BTreeMap<u64, usize>,
 }
@@ -74,8 +74,8 @@ struct World {
     random: Random,
     now_us: u64,
     has_faults: bool,
-    /// An injected bug: nodes send every entry in the format of version 6, which has no rules for single commands.
-    sends_version_6: bool,
+    /// An injected bug: nodes send every entry without its rules for single commands.
+    drops_command_rules: bool,
     nodes: Vec<Node>,
     packets: Vec<Packet>,
     changes: Vec<Change>,
@@ -90,14 +90,24 @@ impl World {
             sync: UserSync::new(UsersState::default(), writer),
             known: Known::new(),
             owed: Known::new(),
-            finalized_us: 0,
+            founded_us: 0,
             cut_until_us: 0,
             tickets: BTreeMap::new(),
         };
         let count = random.between(3, 5);
         let nodes = (0..count).map(|_| node(random.draw())).collect();
         let (packets, changes, coverage) = Default::default();
-        Self { seed, random, now_us: 0, has_faults: true, sends_version_6: false, nodes, packets, changes, coverage }
+        Self {
+            seed,
+            random,
+            now_us: 0,
+            has_faults: true,
+            drops_command_rules: false,
+            nodes,
+            packets,
+            changes,
+            coverage,
+        }
     }
 
     fn is_cut(&self, at: usize) -> bool {
@@ -110,9 +120,7 @@ impl World {
         Members {
             others: others().map(|other| NodeId(other as u64)).collect(),
             up: up.map(|other| NodeId(other as u64)).collect_tree(),
-            is_finalized: self.now_us >= self.nodes[at].finalized_us,
-            allows_command_rules: self.now_us >= self.nodes[at].finalized_us,
-            has_old_release: false,
+            is_founded: self.now_us >= self.nodes[at].founded_us,
             may_be_more: false,
         }
     }
@@ -144,7 +152,6 @@ impl World {
         let node = &self.nodes[from];
         let (ticket, names): (_, Vec<&String>) = match &message {
             UsersMessage::Entries { ticket, entries } => (*ticket, entries.iter().map(|(name, _)| name).collect()),
-            UsersMessage::EntriesV7 { ticket, entries } => (*ticket, entries.iter().map(|(name, _)| name).collect()),
             _ => (None, Vec::new()),
         };
         // A resent change carries the entry as it was when the change was made.
@@ -153,13 +160,13 @@ impl World {
         let carries: Known =
             known.copied().filter(|at| names.iter().any(|name| *name == self.changes[*at].name)).collect_tree();
         let message = match message {
-            UsersMessage::EntriesV7 { ticket, entries } if self.sends_version_6 => UsersMessage::Entries {
+            UsersMessage::Entries { ticket, entries } if self.drops_command_rules => UsersMessage::Entries {
                 ticket,
-                entries: entries.into_iter().map(|(name, entry)| (name, entry.into())).collect(),
+                entries: entries.into_iter().map(|(name, entry)| (name, entry.without_command_rules())).collect(),
             },
             message => message,
         };
-        let message: UsersMessage = codec::decode_v6(&codec::encode_v6(&message), usize::MAX).unwrap();
+        let message: UsersMessage = codec::decode_message(&codec::encode_message(&message), usize::MAX).unwrap();
         let copies = if self.has_faults { *self.random.pick(&[0, 0, 1, 1, 1, 2]) } else { 1 };
         for _ in 0..copies {
             let due_us = self.now_us + self.random.below(if self.has_faults { 1_500_000 } else { STEP_US });
@@ -189,7 +196,7 @@ impl World {
             (0..self.changes.len()).filter(|change| others().all(|node| node.known.contains(change))).collect_tree();
         let node = &mut self.nodes[at];
         node.disk.wipe();
-        (node.known, node.owed, node.finalized_us) = (Known::new(), owed, self.now_us + self.random.below(2_000_000));
+        (node.known, node.owed, node.founded_us) = (Known::new(), owed, self.now_us + self.random.below(2_000_000));
         // A wipe takes long enough for the node's own messages to arrive or be lost.
         self.packets.retain(|packet| packet.from != at);
         self.coverage.wipes += 1;
@@ -319,7 +326,7 @@ fn users_converge_and_nothing_revoked_returns() {
 #[test]
 #[should_panic(expected = "regained DEL")]
 fn the_oracle_catches_a_message_that_drops_command_rules() {
-    let mut world = World { sends_version_6: true, ..World::new(0) };
+    let mut world = World { drops_command_rules: true, ..World::new(0) };
     world.settle();
     world.change(0, "ada", Some("+@write -del"));
     world.settle();

@@ -21,8 +21,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 
-use crate::data::context::with_interval_encoding;
-
 /// The first byte of every message and stored value. Changing it makes every existing store unreadable; see
 /// `docs/compatibility.md`.
 pub const PROTOCOL_VERSION: u8 = 5;
@@ -119,7 +117,7 @@ pub(crate) fn encode_v7<T: Serialize>(value: &T) -> Bytes {
 
 /// Like [`encode_v7`], but `keep` provides the memory for a short encoding.
 pub(super) fn encode_v7_with<T: Serialize>(value: &T, mut keep: impl FnMut(&[u8]) -> Bytes) -> Bytes {
-    with_interval_encoding(|| encode_as(VERSION_7, value, &mut keep))
+    encode_as(VERSION_7, value, &mut keep)
 }
 
 /// Returns true if `bytes` come from [`encode_v7`].
@@ -134,12 +132,12 @@ pub(crate) fn encode_message<T: Serialize>(value: &T) -> Bytes {
 
 /// Like [`encode_message`], but `keep` provides the memory for a short encoding.
 pub(crate) fn encode_message_with<T: Serialize>(value: &T, mut keep: impl FnMut(&[u8]) -> Bytes) -> Bytes {
-    with_interval_encoding(|| encode_as(MESSAGE, value, &mut keep))
+    encode_as(MESSAGE, value, &mut keep)
 }
 
 /// Decodes the output of [`encode_message`], with the limits of [`decode`].
 pub(crate) fn decode_message<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
-    with_interval_encoding(|| decode_as(MESSAGE, bytes, limit))
+    decode_as(MESSAGE, bytes, limit)
 }
 
 fn encode_as<T: Serialize>(version: u8, value: &T, keep: &mut dyn FnMut(&[u8]) -> Bytes) -> Bytes {
@@ -178,6 +176,13 @@ pub(crate) fn decode_start<'a, T: serde::Deserialize<'a>>(bytes: &'a [u8]) -> Re
     bincode::serde::borrow_decode_from_slice(body, config).map(|(value, _)| value).map_err(convert_error)
 }
 
+/// Decodes the first fields of a stored value, and returns them with the bytes that follow them.
+pub(crate) fn decode_front<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), DecodeError> {
+    let (body, config) = (body(PROTOCOL_VERSION, bytes, MESSAGE_BYTES_MAX)?, bincode::config::standard());
+    let (value, read) = bincode::serde::decode_from_slice(body, config).map_err(convert_error)?;
+    Ok((value, &body[read..]))
+}
+
 /// Decodes the output of [`encode_v6`], with the limits of [`decode`].
 pub(crate) fn decode_v6<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
     decode_as(VERSION_6, bytes, limit)
@@ -185,7 +190,7 @@ pub(crate) fn decode_v6<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Resu
 
 /// Decodes the output of [`encode_v7`], with the limits of [`decode`].
 pub(crate) fn decode_v7<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
-    with_interval_encoding(|| decode_as(VERSION_7, bytes, limit))
+    decode_as(VERSION_7, bytes, limit)
 }
 
 /// Decodes the start of a stored value without copying it. `T` must not allocate, because no memory budget applies.

@@ -1,4 +1,4 @@
-//! The messages with which nodes agree on the cluster record and move partitions. They need protocol version 6.
+//! The messages with which nodes agree on the cluster record and move partitions.
 //!
 //! Like all messages, they are encoded by position: a later release may only append variants.
 
@@ -12,7 +12,7 @@ use super::snapshot::SnapshotBody;
 use crate::data::clock::Hlc;
 use crate::data::context::Context;
 use crate::data::id::{Dot, NodeId, OpId, Partition};
-use crate::ring::record::{RECORD_VERSION, Record, SNAPSHOTS_VERSION, WHOLE_EFFECTS_VERSION};
+use crate::ring::record::Record;
 
 /// A Paxos ballot. Ballots of different proposers never compare equal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -59,11 +59,8 @@ pub(crate) enum ControlBody {
     Accept { ballot: Ballot, record: Box<Record> },
     /// The voter's state after a [`ControlBody::Prepare`] or [`ControlBody::Accept`].
     Voted(Box<Vote>),
-    /// The sender has a new store and knows of no older one in its cluster. This and the following variants need a link
-    /// of version 7.
+    /// The sender is a member that knows of no agreed record.
     Founder { may_vote: bool },
-    /// The answer to [`ControlBody::Founder`] from a node of a cluster that only an operator may finalize.
-    NotFounder,
     /// A [`ControlBody::Survey`] that a third member passes on, because the asker may have no link to the target.
     RelayedSurvey(SurveyRoute),
     /// The answer to a [`ControlBody::RelayedSurvey`], which returns the same way.
@@ -72,7 +69,7 @@ pub(crate) enum ControlBody {
     Recover { ballot: Ballot, lost: BTreeSet<NodeId>, record: Option<Box<Record>> },
     /// The survivor's state after a [`ControlBody::Recover`].
     RecoveryVoted(Box<Vote>),
-    /// Accompanies a report to the driver. It needs cluster version 10.
+    /// Accompanies a report to the driver.
     Observed(Observation),
 }
 
@@ -87,28 +84,6 @@ pub(crate) struct Observation {
     pub unreached: BTreeSet<NodeId>,
     /// The stores of members that are down and fenced, or to whose fencing the sender consents.
     pub fences: Vec<Fence>,
-}
-
-impl ControlBody {
-    /// Returns the lowest protocol version of a link whose other end can decode this message.
-    pub(crate) fn protocol(&self) -> u16 {
-        match self {
-            Self::Report { .. }
-            | Self::Record(_)
-            | Self::Survey { .. }
-            | Self::Surveyed { .. }
-            | Self::Prepare { .. }
-            | Self::Accept { .. }
-            | Self::Voted(_) => RECORD_VERSION,
-            Self::Founder { .. }
-            | Self::NotFounder
-            | Self::RelayedSurvey(_)
-            | Self::RelayedAnswer { .. }
-            | Self::Recover { .. }
-            | Self::RecoveryVoted(_) => SNAPSHOTS_VERSION,
-            Self::Observed(_) => WHOLE_EFFECTS_VERSION,
-        }
-    }
 }
 
 /// The two ends of a relayed survey, and the nonce that identifies its question.

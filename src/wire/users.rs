@@ -1,12 +1,11 @@
-//! The messages with which nodes replicate the table of users. They need protocol version 6. Also the
-//! requests of `tidewater user`.
+//! The messages with which nodes replicate the table of users, and the requests of `tidewater user`.
 
 use std::fmt;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::data::acl::table::{Entry, EntryV7};
+use crate::data::acl::table::Entry;
 
 /// A message about users. Like all messages, it is encoded by position: a later release may only append variants.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -19,18 +18,6 @@ pub(crate) enum UsersMessage {
     Entries { ticket: Option<u64>, entries: Vec<(String, Entry)> },
     /// Confirms that the entries with this ticket are fsynced and in force.
     Stored { ticket: u64 },
-    /// Like `Entries`, if a user has rules for single commands. No such user exists before cluster version 7.
-    EntriesV7 { ticket: Option<u64>, entries: Vec<(String, EntryV7)> },
-}
-
-impl UsersMessage {
-    /// Returns the message of the oldest version that carries `entries` whole.
-    pub(crate) fn entries(ticket: Option<u64>, entries: Vec<(String, Entry)>) -> Self {
-        if !entries.iter().any(|(_, entry)| entry.needs_v7()) {
-            return Self::Entries { ticket, entries };
-        }
-        Self::EntriesV7 { ticket, entries: entries.into_iter().map(|(name, entry)| (name, entry.into())).collect() }
-    }
 }
 
 /// A request of the command line about users. `Debug` hides the rules, which may contain passwords.
@@ -77,30 +64,4 @@ pub(crate) enum UsersReply {
     Refused(String),
     /// The change may have taken effect.
     Unconfirmed(String),
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::wire::admin::{AdminReply, AdminRequest};
-    use crate::wire::codec::encode_v6;
-
-    #[test]
-    fn requests_and_replies_keep_their_encodings() {
-        for (request, expected) in [
-            (UsersRequest::List { after: "a".into() }, "0606000161"),
-            (UsersRequest::Set { name: "a".into(), rules: vec!["b".into()] }, "0606010161010162"),
-            (UsersRequest::Delete { names: vec!["a".into()] }, "060602010161"),
-        ] {
-            assert_eq!(hex::encode(encode_v6(&AdminRequest::Users(request))), expected);
-        }
-        for (reply, expected) in [
-            (UsersReply::Page(vec![("a".into(), "b".into())]), "0607000101610162"),
-            (UsersReply::Changed { count: 2, warnings: vec!["a".into()] }, "06070102010161"),
-            (UsersReply::Refused("a".into()), "0607020161"),
-            (UsersReply::Unconfirmed("a".into()), "0607030161"),
-        ] {
-            assert_eq!(hex::encode(encode_v6(&AdminReply::Users(reply))), expected);
-        }
-    }
 }

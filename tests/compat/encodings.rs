@@ -67,8 +67,8 @@ fn every_stored_type_keeps_its_bytes() {
 #[test]
 fn private_metadata_loads_from_its_released_bytes() {
     let checkpoint = [
-        "05",               // encoding version
-        "010703010809",     // seen: dots 1 to 3 of incarnation 7, and dot 9 of incarnation 8
+        "07",               // encoding version
+        "01070301080900",   // seen: dots 1 to 3 of incarnation 7, and dot 9 of incarnation 8
         "01070200",         // log_start: dots 1 to 2 of incarnation 7
         "0b",               // newest
         "05",               // marks: has retries, bootstrapping

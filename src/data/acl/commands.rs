@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::Category;
 use super::catalog::{self, Base, CommandInfo, GROUPS, Selection};
@@ -18,7 +18,7 @@ pub(crate) enum Scope {
     Step,
 }
 
-/// Two disjoint sets of names from the [`catalog`]. The fields are part of the stored format of cluster version 7.
+/// Two disjoint sets of names from the [`catalog`]. The fields are part of the stored format.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct CommandRules {
     /// The commands that need no category. The user's key and channel patterns still apply.
@@ -38,8 +38,16 @@ impl CommandRules {
         self.granted.is_empty() && self.denied.is_empty()
     }
 
+    pub(super) fn serialize_stored<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.clone().stored().serialize(serializer)
+    }
+
+    pub(super) fn deserialize_stored<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Self::deserialize(deserializer).map(Self::loaded)
+    }
+
     /// Returns the form in which nodes store and send the rules.
-    pub(super) fn stored(mut self) -> Self {
+    fn stored(mut self) -> Self {
         for (edition, mark) in EDITIONS {
             if self.clone().extended_to((edition, mark)) != self {
                 self.granted.insert(mark.to_owned());
@@ -50,7 +58,7 @@ impl CommandRules {
 
     /// Reverses [`Self::stored`]. Denials of an earlier edition are extended to the commands that their groups have
     /// gained: for example, a user with `-@sortedset` must not get `BZPOPMIN`. Grants never grow.
-    pub(super) fn loaded(self) -> Self {
+    fn loaded(self) -> Self {
         EDITIONS.into_iter().fold(self, Self::extended_to)
     }
 

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::DEFAULT_USER;
-use super::commands::CommandRules;
 use super::user::User;
 use crate::data::collect::CollectTree;
 
@@ -26,33 +25,11 @@ pub(crate) struct Entry {
     siblings: BTreeMap<Writer, User>,
 }
 
-/// The encoding of an [`Entry`] that has rules for single commands. It needs cluster version 7.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct EntryV7 {
-    context: BTreeMap<Writer, u64>,
-    siblings: BTreeMap<Writer, (CommandRules, User)>,
-}
-
-impl From<Entry> for EntryV7 {
-    fn from(Entry { context, siblings }: Entry) -> Self {
-        let split = |(writer, mut user): (Writer, User)| (writer, (std::mem::take(&mut user.commands).stored(), user));
-        Self { context, siblings: siblings.into_iter().map(split).collect_tree() }
-    }
-}
-
-impl From<EntryV7> for Entry {
-    fn from(EntryV7 { context, siblings }: EntryV7) -> Self {
-        let siblings = siblings
-            .into_iter()
-            .map(|(writer, (commands, user))| (writer, User { commands: commands.loaded(), ..user }));
-        Self { context, siblings: siblings.collect_tree() }
-    }
-}
-
 impl Entry {
-    /// Returns true if only an [`EntryV7`] can encode this entry.
-    pub(crate) fn needs_v7(&self) -> bool {
-        self.siblings.values().any(User::has_command_rules)
+    #[cfg(test)]
+    pub(crate) fn without_command_rules(mut self) -> Self {
+        self.siblings.values_mut().for_each(|user| user.commands = Default::default());
+        self
     }
 
     /// Returns the effective user, which has only the logins and rights that all concurrent versions grant.
@@ -88,16 +65,6 @@ impl Entry {
 pub(crate) struct Table(BTreeMap<String, Entry>);
 
 impl Table {
-    /// Returns the table in the format of cluster version 7, or `None` if the format of version 6 can hold it.
-    pub(crate) fn to_v7(&self) -> Option<Vec<(String, EntryV7)>> {
-        let converted = self.0.iter().map(|(name, entry)| (name.clone(), entry.clone().into()));
-        self.0.values().any(Entry::needs_v7).then(|| converted.collect())
-    }
-
-    pub(crate) fn from_v7(entries: Vec<(String, EntryV7)>) -> Self {
-        Self(entries.into_iter().map(|(name, entry)| (name, entry.into())).collect_tree())
-    }
-
     /// Returns the effective user with this name, which may not [exist](User::exists).
     pub(crate) fn user(&self, name: &str) -> User {
         match self.0.get(name) {

@@ -66,6 +66,8 @@ impl Patterns {
 /// A user. The default value is a user that does not exist. The fields are part of the stored format.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct User {
+    #[serde(serialize_with = "CommandRules::serialize_stored", deserialize_with = "CommandRules::deserialize_stored")]
+    pub(super) commands: CommandRules,
     pub exists: bool,
     pub is_enabled: bool,
     /// True if any password is accepted (`nopass`). For `default`, this applies only on a node without `resp.passwords`.
@@ -82,9 +84,6 @@ pub(crate) struct User {
     /// The number of times that the user has been disabled or deleted. A login ends when this changes, so an idle
     /// connection does not inherit the rights of a later user with the same name.
     pub logouts: u64,
-    /// The format of cluster version 6 lacks this field, so only an [`EntryV7`](super::table::EntryV7) encodes it.
-    #[serde(skip)]
-    pub(super) commands: CommandRules,
 }
 
 impl User {
@@ -123,7 +122,7 @@ impl User {
         self.categories & category as u8 != 0
     }
 
-    /// Returns true if the user has rules for single commands, which need cluster version 7.
+    /// Returns true if the user has rules for single commands.
     pub(crate) fn has_command_rules(&self) -> bool {
         !self.commands.is_empty()
     }

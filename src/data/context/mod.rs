@@ -13,7 +13,6 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::id::{Dot, Incarnation};
-pub(crate) use encoding::with_interval_encoding;
 
 /// A set of dots, stored as a version vector of each writer's (incarnation's) gap-free prefix, plus the intervals of
 /// dots after gaps. Its size and the cost of its operations depend on the number of gaps, not on the number of dots.

@@ -35,12 +35,6 @@ pub(crate) enum ChangeError {
     DeletesDefault,
     #[error("at most {DELETED_MAX} users can be deleted at once")]
     TooManyNames,
-    #[error("nodes of the first release would ignore users; run `tidewater upgrade finalize` first")]
-    NotFinalized,
-    #[error(
-        "rules for single commands and their groups need cluster version 7; run `tidewater upgrade finalize` first"
-    )]
-    NoCommandRules,
     #[error("this node is not a member of a cluster; change users on a member")]
     NotMember,
     #[error("the users, including deleted ones, have reached the limit of {TABLE_BYTES_MAX} bytes")]
@@ -72,8 +66,6 @@ impl ChangeError {
 impl From<WriteError> for ChangeError {
     fn from(error: WriteError) -> Self {
         match error {
-            WriteError::NotFinalized => Self::NotFinalized,
-            WriteError::NoCommandRules => Self::NoCommandRules,
             WriteError::Incomplete => Self::Denied(Denial::NotReady),
             WriteError::TableFull => Self::TableFull,
             WriteError::Busy => Self::Busy,

@@ -17,15 +17,12 @@ use crate::data::acl::rules;
 use crate::data::acl::user::User;
 use crate::data::collect::CollectTree;
 use crate::data::id::NodeId;
-use crate::host::control::is_store_empty;
 use crate::host::handle::Handle;
 use crate::host::options::{HostSettings, NodeConfig};
 use crate::host::shared::LaneShared;
 use crate::host::{HostError, clock};
 use crate::net::task;
 use crate::node::users::{Members, TICK_US, UserSync, UsersOutbox, UsersState};
-use crate::ring::capability::Capability;
-use crate::ring::record::FIRST_VERSION;
 use crate::storage::Storage;
 use crate::wire::frame::Class;
 use crate::wire::peer_frame::PeerFrame;
@@ -78,22 +75,13 @@ impl RunningUsersTask {
 }
 
 impl UsersTask {
-    /// Loads the users. Call it before any data is written: a store with data but no user table counts as written by a
-    /// release without users, so its empty table is taken to be complete.
+    /// Loads the users. A new store has no table, which counts as an incomplete one.
     pub(in crate::host) fn load(
         config: &NodeConfig,
         settings: &HostSettings,
         store: &dyn Storage,
     ) -> Result<(Access, Self), HostError> {
-        let state = match UsersState::load(store)? {
-            Some(state) => state,
-            None => {
-                // Data without a table was written by a release that had no users.
-                let state = UsersState { is_complete: !is_store_empty(store)?, ..UsersState::default() };
-                store.commit(&state.batch(), true)?;
-                state
-            }
-        };
+        let state = UsersState::load(store)?.unwrap_or_default();
         if settings.restores_default_user {
             tracing::warn!("acl.restore_default is set: on this node the user `default` has every right");
         }
@@ -128,7 +116,7 @@ impl UsersTask {
 
     /// Handles one input, or a tick if there is none.
     async fn step(&mut self, input: Option<Input>, handle: &Handle, shared: &LaneShared) {
-        let (members, mut out) = (members(handle, shared), UsersOutbox::default());
+        let (members, mut out) = (members(handle), UsersOutbox::default());
         match input {
             None => self.sync.tick(clock::mono_us(), &members, &mut out),
             Some(Input::Greet(peer)) => self.sync.greet(clock::mono_us(), peer, &members, &mut out),
@@ -246,17 +234,14 @@ fn other_members(handle: &Handle) -> MemberNames {
     others.map(|member| (member.id, member.name.clone())).collect_tree()
 }
 
-fn members(handle: &Handle, shared: &LaneShared) -> Members {
+fn members(handle: &Handle) -> Members {
     // The record is published before it is trusted, so this value must be read first.
     let knows_record = handle.knows_record();
     let (record, view) = (handle.control().snapshot().record, handle.view());
     let others: Vec<NodeId> = record.active().map(|member| member.id).filter(|id| *id != handle.me()).collect();
     Members {
         up: others.iter().copied().filter(|member| view.is_up(*member)).collect_tree(),
-        is_finalized: record.has(Capability::Users),
-        allows_command_rules: record.has(Capability::CommandRules),
-        has_old_release: !record.has(Capability::Record)
-            && others.iter().any(|member| shared.peers.link_version(*member) == Some(FIRST_VERSION)),
+        is_founded: record.is_founded(),
         may_be_more: others.is_empty() && !knows_record,
         others,
     }

@@ -19,12 +19,11 @@ use crate::host::clock;
 use crate::host::locks::lock;
 use crate::net::admin::AdminClient;
 use crate::node::backup::{Coverage, Inventory, check_record, late_phase};
-use crate::ring::capability::Capability;
 use crate::ring::layout::Member;
 use crate::ring::record::Record;
 use crate::ring::recovery::EPOCH_LEAP;
 use crate::ring::view::View;
-use crate::storage::folder::format_at;
+use crate::storage::folder::FORMAT;
 use crate::wire::admin::{AdminReply, AdminRequest};
 use crate::wire::backup::{
     BackupReply, BackupRequest, BackupStep, BackupSummary, JobStatus, MemberFiles, MemberStatus, PruneOptions,
@@ -49,7 +48,7 @@ const ATTEMPTS_MAX: u32 = 8;
 impl Service {
     /// Registers a backup for the caller to pass to [`Service::run_job`]. Fails if this node already coordinates one.
     pub(super) fn new_job(&self) -> Result<JobStatus, BackupError> {
-        check_record(&self.record()).map_err(|why| BackupError(self.handle.reworded(why).unwrap_or(why.into())))?;
+        check_record(&self.record()).map_err(BackupError::new)?;
         let mut jobs = lock(&self.jobs);
         if let Some(running) = jobs.iter().find(|job| job.outcome.is_none()) {
             let id = &running.id;
@@ -150,11 +149,6 @@ impl Job<'_> {
         let (origin, epoch, layout) = (self.record.origin, self.record.epoch, &self.record.layout);
         self.show("pausing hinted handoff", 0, 0);
         let cipher = self.target.cipher.as_ref();
-        if cipher.is_some() && !self.record.has(Capability::EncryptedBackups) {
-            return Err(BackupError::new(
-                "encrypted backups need a finalized upgrade: run `tidewater upgrade finalize`",
-            ));
-        }
         let begin = |member: &Member| match cipher.map(Cipher::key_id) {
             Some(key_id) => BackupStep::BeginEncrypted { member: member.name.clone(), origin, epoch, key_id },
             None => BackupStep::Begin { member: member.name.clone(), origin, epoch },
@@ -181,7 +175,7 @@ impl Job<'_> {
         // Fail before the upload if too few members are up.
         let view = View::of_record(&self.record);
         let is_taking_part = |node, _| taking_part.iter().any(|member| member.id == node);
-        Coverage::check_new(&view, is_taking_part).map_err(too_few)?;
+        Coverage::check_halves(&view, is_taking_part).map_err(too_few)?;
         // The uploads continue while the lock has lapsed. `publish` notices if a pruning has deleted any of them.
         let mut members = tokio::select! {
             members = self.collect(taking_part) => members?,
@@ -203,7 +197,7 @@ impl Job<'_> {
             id: self.id.to_owned(),
             cluster: self.service.cluster.clone(),
             series,
-            store_format: format_at(self.record.version),
+            store_format: FORMAT,
             cluster_version: self.record.version,
             origin,
             epoch,

@@ -17,14 +17,13 @@ use crate::data::collect::CollectTree;
 use crate::data::id::{Incarnation, NodeId};
 use crate::data::notification::Notified;
 use crate::node::backup::restored_record;
-use crate::ring::capability::Capability;
+use crate::node::migrate;
 use crate::ring::circle::Fallbacks;
 use crate::ring::layout::Layout;
 use crate::ring::policy::{self, Policy};
-use crate::ring::record::{LATEST_VERSION, PROVENANCE_VERSION, Phase, Record};
+use crate::ring::record::{Phase, Record};
 use crate::ring::recovery::EPOCH_LEAP;
 use crate::ring::view::View;
-use crate::storage::folder::{FORMAT_WITH_PROVENANCE, format_at};
 use crate::wire::backup::{BackupFile, BackupSummary, MemberFiles, OTHER_LAYOUT};
 use crate::wire::codec::MESSAGE_BYTES_MAX;
 
@@ -133,15 +132,13 @@ impl Manifest {
 
     fn validate(&self) -> Result<(), String> {
         let (format, version) = (self.store_format, self.cluster_version);
-        let is_known =
-            format == format_at(version) || (format, version) == (FORMAT_WITH_PROVENANCE, PROVENANCE_VERSION);
-        if !(Capability::Backups.version()..=LATEST_VERSION).contains(&version) || !is_known {
+        if !migrate::can_restore(format, version) {
             return Err(format!(
                 "it has store format {format} and cluster version {version}; use the release that wrote it"
             ));
         }
         self.layout.validate().map_err(|error| format!("its layout is invalid: {error}"))?;
-        policy::validate(&self.policies, &self.levels.iter().cloned().collect_tree(), version)
+        policy::validate(&self.policies, &self.levels.iter().cloned().collect_tree())
             .map_err(|error| format!("its policies are invalid: {error}"))?;
         let mut named: Vec<&String> = self.members.keys().chain(self.missing.keys()).collect();
         named.sort_unstable();
@@ -180,7 +177,7 @@ impl Manifest {
 
     /// Returns the view by which the backup's checkpoints are judged.
     pub(super) fn view(&self) -> View {
-        View::of_record(&Record { version: self.cluster_version, ..Record::first(self.layout.clone()) })
+        View::of_record(&Record::first(self.layout.clone()))
     }
 
     /// Returns how many recoveries the cluster had gone through. Members that a recovery has given up stay behind in this count.

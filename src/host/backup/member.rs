@@ -19,7 +19,6 @@ use crate::net::task;
 use crate::node::backup::{HintLease, LEASE_US};
 use crate::storage::Storage as _;
 use crate::wire::backup::{BackupStep, MemberFiles, MemberStatus};
-use crate::wire::codec;
 
 /// A member abandons a backup whose coordinator has not asked for its progress for this long. That frees the disk space
 /// which the checkpoint pins.
@@ -155,7 +154,7 @@ impl Service {
         let (partitions, pacer) = (self.record().layout.partitions, Some(scheduler.clone()));
         let inventory = read_inventory(folder, partitions, clock::wall_ms(), pacer).await?;
         let path = folder.join(INVENTORY);
-        tokio::fs::write(&path, codec::encode(&inventory)).await.map_err(BackupError::io("write", &path))?;
+        tokio::fs::write(&path, inventory.encode()).await.map_err(BackupError::io("write", &path))?;
         let bytes_per_second = self.bytes_per_second.load(Ordering::Relaxed);
         let settings = BackupSettings { bytes_per_second, ..self.settings.clone() };
         let (mut uploader, mut files) = (Uploader::new(target, &settings, scheduler.clone()), Vec::new());

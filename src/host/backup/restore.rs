@@ -12,14 +12,16 @@ use crate::data::id::NodeId;
 use crate::net::admin::AdminClient;
 use crate::net::tls::Identity;
 use crate::node::backup::{co_owner_batch, restore_batch};
+use crate::node::migrate;
 use crate::ring::record::Record;
 use crate::storage::folder::RestoreFolder;
+use crate::storage::{SharedStorage, StoreError};
 use crate::wire::admin::{AdminReply, AdminRequest};
 use crate::wire::backup::MemberFiles;
 
 /// The number of files that are downloaded at once.
 const DOWNLOADS_MAX: usize = 4;
-/// The memory budget of the restored store while it is open to rewrite its cluster record.
+/// The memory budget of the restored store while it is open to be migrated and to get its cluster record.
 const STORE_BYTES: u64 = 64 << 20;
 /// The time that a node at a member's address gets to answer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,6 +34,13 @@ pub(super) async fn download_member(
 ) -> Result<(), ReadError> {
     let downloads = stream::iter(&member.files).map(|file| objects::download(target, file, folder, advance));
     downloads.buffer_unordered(DOWNLOADS_MAX).try_collect().await
+}
+
+/// Opens a downloaded checkpoint for writing, and converts it to the latest format.
+pub(super) fn open_migrated(path: &Path) -> Result<SharedStorage, StoreError> {
+    let store = crate::host::open_store(path, STORE_BYTES)?;
+    migrate::run(&*store, None)?;
+    Ok(store)
 }
 
 /// Fills the data directory `data` for the member `name` of the cluster `cluster`, whose record is `record`. A member
@@ -62,13 +71,13 @@ pub(crate) async fn restore_member(
         drop(open_read_only(&store_path)?);
     }
     blocking(move || {
-        let store = crate::host::open_store(&store_path, STORE_BYTES)?;
+        let store = open_migrated(&store_path)?;
         store.commit(&co_owner_batch(&*store, me)?, true)?;
         store.commit(&restore_batch(&*store, record)?, true)?;
         Ok(store.flush()?)
     })
     .await?;
-    Ok(folder.finish(name, cluster, manifest.cluster_version)?)
+    Ok(folder.finish(name, cluster)?)
 }
 
 /// Fails if a node of another cluster answers at an address in `record`. The restored nodes would dial it, and a node

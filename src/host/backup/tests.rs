@@ -358,7 +358,7 @@ fn no_node_starts_on_an_interrupted_restore_and_no_restore_overwrites_a_node() {
     let repeated = RestoreFolder::begin(folder.path(), &["000008.sst"]).unwrap();
     let kept: Vec<_> = fs::read_dir(repeated.store_path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(kept, ["000008.sst"]);
-    repeated.finish("n", "c", crate::ring::record::LATEST_VERSION).unwrap();
+    repeated.finish("n", "c").unwrap();
     assert!(open(folder.path()).is_ok_and(|start| !start.first && start.clean.is_none()));
     assert!(
         RestoreFolder::begin(folder.path(), &[]).is_err_and(|error| error.to_string().contains("empty data directory"))

@@ -4,15 +4,16 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 
 use super::objects::{self, encrypted_size_problem, size_problem};
-use super::restore::download_member;
+use super::restore::{download_member, open_migrated};
 use super::target::{Entry, Folder};
-use super::{BackupError, Manifest, Target, read_inventory};
+use super::{BackupError, Manifest, Target, blocking, open_read_only, read_inventory};
 use crate::data::id::NodeId;
 use crate::node::backup::{Coverage, Expected, Inventory};
+use crate::node::migrate;
 use crate::ring::view::View;
 use crate::storage::DataFolder;
+use crate::storage::folder::FORMAT;
 use crate::wire::backup::{BackupFile, MemberFiles};
-use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
 
 /// The most problems that an error lists.
 const PROBLEMS_LISTED_MAX: usize = 10;
@@ -63,7 +64,7 @@ pub(super) async fn load_inventory(
     partitions: u16,
 ) -> Result<Inventory, BackupError> {
     let bytes = objects::read(target, &member.inventory).await?;
-    let inventory = codec::decode::<Inventory>(&bytes, MESSAGE_BYTES_MAX).ok();
+    let inventory = migrate::inventory(&bytes).ok();
     let inventory = inventory.filter(|inventory| inventory.partitions.len() == usize::from(partitions));
     inventory.ok_or_else(|| BackupError(format!("objects/{} is not a valid inventory", member.inventory.sha256)))
 }
@@ -103,6 +104,12 @@ pub(crate) async fn verify_deep(
     for (name, member) in &manifest.members {
         let folder = tempfile::tempdir_in(scratch).map_err(BackupError::io("create a directory in", scratch))?;
         download_member(target, member, folder.path(), advance).await?;
+        if manifest.store_format < FORMAT {
+            // Opening for writing would create whatever is missing, so first make sure that the files are a whole store.
+            drop(open_read_only(folder.path())?);
+            let path = folder.path().to_owned();
+            blocking(move || Ok(open_migrated(&path)?.flush()?)).await?;
+        }
         check_store(folder.path(), name, &inventories[&NodeId::from_name(name)]).await?;
     }
     Ok(())

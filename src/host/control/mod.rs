@@ -34,9 +34,7 @@ use crate::storage::DataFolder;
 
 pub(super) use port::{ControlInputs, ControlPort};
 pub(super) use replaced::SuccessorCheck;
-pub(super) use startup::{
-    StoreAge, initial_state, is_store_empty, may_take_another_layout, overrides_configured_layout,
-};
+pub(super) use startup::{StoreAge, initial_state, may_take_another_layout, overrides_configured_layout};
 
 /// The reason given to clients and in the log once this node is retired: evicted or removed while it held data.
 pub(crate) const RETIRED: &str = "the cluster has evicted or removed this node while it held data, and that data could \

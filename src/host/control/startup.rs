@@ -14,18 +14,15 @@ use crate::host::HostError;
 use crate::host::launcher::Launcher;
 use crate::host::options::{HostSettings, NodeConfig};
 use crate::net::tls::Identity;
-use crate::node::control::{ControlState, FounderMark};
-use crate::ring::capability::Capability;
+use crate::node::control::{ControlState, FounderMark, is_store_empty};
 use crate::ring::record::Record;
-use crate::storage::{DataFolder, Space, Storage, StoreError};
+use crate::storage::{DataFolder, Storage, StoreError};
 
 /// How new a node's store is.
 pub(in crate::host) struct StoreAge {
     pub id: StoreId,
     /// True if this process has created the data directory.
     pub is_first_start: bool,
-    /// True if the store has a valid [`FounderMark`].
-    pub is_founder: bool,
     /// True if the store has a [`SupersededMark`](crate::node::control::SupersededMark).
     pub was_superseded: bool,
     /// True if the cluster has certainly never run before.
@@ -54,12 +51,8 @@ pub(in crate::host) async fn initial_state(
         ))
     };
     let is_corrected = match ControlState::load(store)? {
-        Some(state) if !differs(&state) => {
-            // An earlier release may have stored the record of a cluster version that it does not know.
-            folder.raise_format(state.record.version)?;
-            return Ok(state);
-        }
-        Some(state) if state.record.has(Capability::Record) && !may_take_another_layout(store, Some(&state))? => {
+        Some(state) if !differs(&state) => return Ok(state),
+        Some(state) if state.record.is_founded() && !may_take_another_layout(store, Some(&state))? => {
             return Err(mismatch(format!("in {}", folder.path().display())));
         }
         // The store holds no data, or the data directory would have refused the new layout.
@@ -72,7 +65,7 @@ pub(in crate::host) async fn initial_state(
             () = stop => return Err(HostError::Config("stopped before any node in `join` had answered".into())),
         },
     };
-    // This node may have data from before the founders lost theirs. Its control plane decides whether it is a founder too.
+    // A provisional record binds only its founders. If this node is one, its control plane gets the record from the others.
     record.revoke_provisional();
     let state = ControlState::new(record);
     if differs(&state) {
@@ -122,12 +115,12 @@ fn adopt(
         // With the mark, another `[layout]` could replace the record of a cluster that this node has not founded.
         FounderMark::delete(store)?;
     }
-    store_state(store, &state, state.record.has(Capability::Record).then_some(folder))?;
+    store_state(store, &state, Some(folder))?;
     Ok(state)
 }
 
-/// Writes and fsyncs `state`. If `raised` is given, that data directory is first marked with the storage format of the
-/// record's cluster version, so that older releases refuse to open it.
+/// Writes and fsyncs `state`. If `raised` is given, that data directory is first marked with the latest store
+/// format, so that older releases refuse to open it.
 pub(super) fn store_state(
     store: &dyn Storage,
     state: &ControlState,
@@ -135,21 +128,7 @@ pub(super) fn store_state(
 ) -> Result<(), StoreError> {
     if let Some(folder) = raised {
         let doing = "raising the format of the data directory";
-        folder
-            .raise_format(state.record.version)
-            .map_err(|error| StoreError::Io { doing, message: error.to_string() })?;
+        folder.raise_format().map_err(|error| StoreError::Io { doing, message: error.to_string() })?;
     }
     store.commit(&state.batch(store), true)
-}
-
-/// Returns true if the store holds no rows, log entries or hints.
-pub(in crate::host) fn is_store_empty(store: &dyn Storage) -> Result<bool, StoreError> {
-    let mut is_empty = true;
-    for space in [Space::Rows, Space::Log, Space::Hints] {
-        store.scan(space, &[], &[0xff; 16], &mut |_, _| {
-            is_empty = false;
-            false
-        })?;
-    }
-    Ok(is_empty)
 }

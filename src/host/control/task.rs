@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
 use super::port::{Snapshot, Submitter};
-use super::startup::{StoreAge, is_store_empty, store_state};
+use super::startup::{StoreAge, store_state};
 use super::{RETIRED, SUPERSEDED, refused};
 use crate::data::choices::Rule;
 use crate::data::collect::CollectTree;
@@ -19,12 +19,11 @@ use crate::host::handle::Handle;
 use crate::host::options::NodeConfig;
 use crate::host::shared::LaneShared;
 use crate::node::clock_sync;
-use crate::node::control::{Control, ControlOutbox, ControlState, FounderMark, LISTEN_US, SupersededMark, TICK_US};
+use crate::node::control::{Control, ControlOutbox, ControlState, LISTEN_US, SupersededMark, TICK_US, is_store_empty};
 use crate::node::injected_bugs::InjectedBug;
-use crate::ring::capability::Capability;
 use crate::ring::circle::Fallbacks;
 use crate::ring::layout::Layout;
-use crate::ring::record::{Command, CommandError, LATEST_VERSION, Record, Transition};
+use crate::ring::record::{Command, CommandError, Record, Transition};
 use crate::storage::{DataFolder, StoreError};
 use crate::wire::control::ControlMessage;
 use crate::wire::frame::Class;
@@ -54,11 +53,11 @@ impl ControlTask {
         handle: Handle,
         shared: Arc<LaneShared>,
         folder: Arc<DataFolder>,
-        StoreAge { id, is_first_start, is_founder, was_superseded, is_new_cluster }: StoreAge,
+        StoreAge { id, is_first_start, was_superseded, is_new_cluster }: StoreAge,
     ) -> Self {
         let configured = config.first_layout().cloned();
         let own = (id, config.horizon_ms * 1_000);
-        let control = new_control(handle.me(), own, state, configured.clone()).with_founder_mark(is_founder);
+        let control = new_control(handle.me(), own, state, configured.clone());
         // A new store lacks the table of users until its node has reached the cluster.
         let control = control.with_empty_store(!handle.access().has_all_users());
         let control = if is_new_cluster { control } else { control.with_listening(was_superseded) };
@@ -113,12 +112,6 @@ impl ControlTask {
 
     fn tick(&mut self, out: &mut ControlOutbox) {
         let peers = &self.shared.peers;
-        if (self.control.is_founding() || !self.control.knows_record())
-            && let Some(oldest) = self.control.record().voters().filter_map(|node| peers.link_version(node)).min()
-            && oldest < LATEST_VERSION
-        {
-            self.control.meet_earlier_release(oldest, out);
-        }
         if self.inquiry.is_empty()
             && let Some(address) = peers.take_refused_node().filter(|_| self.control.is_sole_member())
         {
@@ -163,9 +156,6 @@ impl ControlTask {
         if out.must_store {
             self.store().await?;
         }
-        if out.must_delete_founder_mark {
-            self.shared.run_blocking("deleting the founder mark", FounderMark::delete).await?;
-        }
         if let Some(record) = &out.superseded_by {
             let former = describe_record(record);
             tracing::error!(former, "this node serves no data: {SUPERSEDED}");
@@ -173,7 +163,7 @@ impl ControlTask {
             self.shared.store.fence(SUPERSEDED);
         }
         // The handle trusts any later record once it has passed that record to the lanes.
-        if !self.control.record().has(Capability::Record) && self.control.knows_record() {
+        if !self.control.record().is_founded() && self.control.knows_record() {
             self.handle.trust_record();
         }
         self.handle.control().set_done(self.control.is_done());
@@ -183,9 +173,7 @@ impl ControlTask {
             self.handle.control().common_epoch.store(self.control.record().epoch, Ordering::SeqCst);
         }
         for (to, message) in out.sends {
-            if let Some(link) = self.shared.peers.control_link(to)
-                && link.protocol().version() >= message.body.protocol()
-            {
+            if let Some(link) = self.shared.peers.control_link(to) {
                 // The control plane repeats lost messages.
                 let _ = link.send(Class::Foreground, &PeerFrame::Control(message).encode());
             }
@@ -212,12 +200,6 @@ impl ControlTask {
             self.control = new_control(self.handle.me(), self.own, state.clone(), self.configured.clone());
         }
         let is_new = state.record.revision() != before.revision();
-        if state.record.version < before.version {
-            tracing::warn!(
-                "this cluster is not new, so this node adopts its older version; upgrade every member and run \
-                 `tidewater upgrade finalize`, because an earlier release can misread the writes that were taken without it"
-            );
-        }
         let raised = (state.record.version > before.version).then(|| self.folder.clone());
         let (configured, page_bytes) = (self.configured.clone(), self.handle.control().page_bytes());
         let stored = self.shared.run_blocking("storing the cluster record", move |store| {

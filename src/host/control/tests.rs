@@ -184,12 +184,7 @@ async fn only_an_admin_stages_and_runs_and_any_client_reads() {
     let empty = AdminRequest::Stage { hash: 1, layout: Layout { members: Vec::new(), ..config.layout.successor() } };
     assert!(matches!(site.call(&config, empty).await, AdminReply::Refused(CommandError::Invalid(_))));
 
-    let marker = || std::fs::read_to_string(config.data.join("tidewater.toml")).unwrap();
-    assert!(marker().contains("format = 6"));
     assert_eq!(site.call(&config, AdminRequest::Run(Command::Finalize)).await, AdminReply::Done);
-    n1.stop().await.unwrap();
-    let _n1 = Host::start(&config).await.unwrap();
-    assert!(marker().contains("format = 12"));
     assert_eq!(site.until(&config, |_| true).await.record.version, LATEST_VERSION);
 }
 
@@ -204,8 +199,7 @@ async fn a_node_joins_takes_over_and_restarts_without_its_seed() {
 
     let n2 = join(&second, &first).await.unwrap();
     assert!(matches!(set(&n2).await, Err(RequestError::OutOfService { .. })));
-    site.run(&first, Command::Finalize).await;
-    let member = site.until(&second, |status| status.record.version == LATEST_VERSION).await.member;
+    let member = site.until(&second, |status| status.record.epoch > 0).await.member;
     site.run(&first, Command::Apply(Layout { members: vec![member], ..first.layout.successor() })).await;
     let is_over = |status: &ControlStatus| status.record.layout.version == 2 && status.record.is_stable();
     assert!(site.until(&second, is_over).await.bytes_received >= 1_000);
@@ -225,7 +219,7 @@ async fn an_evicted_node_retires_until_its_data_directory_is_emptied() {
     let (site, layout) = (Site::new(), layout(&["n1", "n2", "n3"]));
     let [first, second, third] = ["n1", "n2", "n3"].map(|name| site.config(name, name, layout.clone()));
     let (_n1, _n2, n3) = tokio::try_join!(Host::start(&first), Host::start(&second), Host::start(&third)).unwrap();
-    site.run(&first, Command::Finalize).await;
+    site.until(&first, |status| status.record.epoch > 0).await;
     until_set(&n3).await;
     n3.stop().await.unwrap();
     site.run(&first, Command::Evict { node: third.id(), accept_data_loss: false }).await;
@@ -253,8 +247,7 @@ async fn a_node_with_a_failed_store_enforces_a_deletion_but_does_not_confirm_it(
     let configs = ["n1", "n2"].map(|name| site.config(name, name, first.clone()));
     let (n1, n2) = tokio::join!(Host::start(&configs[0]), Host::start(&configs[1]));
     let (n1, n2) = (n1.unwrap(), n2.unwrap());
-    site.run(&configs[0], Command::Finalize).await;
-    site.until(&configs[0], |status| status.record.version == LATEST_VERSION).await;
+    site.until(&configs[0], |status| status.record.epoch > 0).await;
     let access = n1.handle().access();
     let root = access.anonymous(Origin { protocol: Protocol::Resp, address: None }).unwrap();
     assert_eq!(access.set_user(&root, b"ada", &["on".into()]).await, Ok(()));
@@ -266,15 +259,12 @@ async fn a_node_with_a_failed_store_enforces_a_deletion_but_does_not_confirm_it(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_node_has_the_latest_version_and_takes_a_corrected_layout_while_it_is_empty() {
+async fn a_new_node_founds_its_cluster_and_takes_a_corrected_layout_while_it_is_empty() {
     let site = Site::new();
     for partitions in [8, 4] {
         let config = site.config("n1", "n1", Layout { partitions, ..layout(&["n1"]) });
         let n1 = Host::start(&config).await.unwrap();
-        assert_eq!(
-            site.until(&config, |status| status.record.version == LATEST_VERSION).await.record.layout.partitions,
-            partitions
-        );
+        assert_eq!(site.until(&config, |status| status.record.epoch > 0).await.record.layout.partitions, partitions);
         n1.stop().await.unwrap();
     }
 }

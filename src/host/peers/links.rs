@@ -14,7 +14,6 @@ use crate::net::endpoint::{Arrival, Endpoint};
 use crate::net::link::{CloseCode, Link, LinkEnd, Sink};
 use crate::net::task;
 use crate::net::tls::{PeerIdentity, Protocol};
-use crate::ring::capability::Capability;
 use crate::wire::frame::Class;
 
 impl Inner {
@@ -99,11 +98,11 @@ impl Inner {
         *reported = now;
     }
 
-    /// Records that a member has a different layout, unless the upgrade from the first release is finalized. Also does
+    /// Records that a member has a different layout, unless the members have agreed on a record. Also does
     /// nothing while a link to the member exists: either the mismatch is stale, or that link closes soon and the next
     /// dial finds the mismatch again.
     pub(super) fn note_other_layout(&self, peer: &Peer) {
-        if peer.current().is_none() && !self.endpoint.identity().refuses(Protocol::PeerV5) {
+        if peer.current().is_none() && !self.endpoint.identity().has_cluster_id() {
             self.layouts.meet(peer.member.id, false);
         }
     }
@@ -123,7 +122,7 @@ impl Inner {
     }
 
     fn arrive(self: &Arc<Self>, arrival: Arrival) {
-        if arrival.protocol() == Protocol::OtherCluster {
+        if matches!(arrival.protocol(), Protocol::OtherCluster(_)) {
             *lock(&self.refused_node) = Some(arrival.remote());
             return self.refuse_stranger(arrival, OTHER_CLUSTER);
         }
@@ -146,8 +145,7 @@ impl Inner {
         let name = arrival.peer().name();
         let id = NodeId::from_name(name);
         let has_free_id = id != self.me && self.peer(id).is_none();
-        let is_current =
-            arrival.protocol().has(Capability::Record) && !self.endpoint.identity().refuses(arrival.protocol());
+        let is_current = !self.endpoint.identity().refuses(arrival.protocol());
         if is_current && has_free_id && non_members.has_room_for(id) {
             return non_members.insert(id, arrival.welcome(self.clone()));
         }

@@ -42,8 +42,7 @@ use crate::net::endpoint::Endpoint;
 use crate::net::link::{self, CloseCode, Link, Route};
 use crate::net::stats::NetCounts;
 use crate::net::task;
-use crate::net::tls::{Identity, Protocol};
-use crate::ring::capability::Capability;
+use crate::net::tls::Identity;
 use crate::wire::frame::Class;
 use crate::wire::validity::Validity;
 
@@ -227,10 +226,10 @@ impl Peers {
         }
     }
 
-    /// Returns the link to `to` (member or not) if it has protocol version 6 or later, which control messages need.
+    /// Returns the link to `to`, which need not be a member.
     pub(super) fn control_link(&self, to: NodeId) -> Option<Link> {
         let link = self.0.peer(to).and_then(|peer| peer.current()).or_else(|| lock(&self.0.non_members).link(to));
-        link.filter(|link| link.protocol().is_peer() && link.protocol().has(Capability::Record))
+        link.filter(|link| link.protocol().is_peer())
     }
 
     /// Returns the protocol version of the link to a member, which is the newest one that both nodes support.
@@ -310,9 +309,9 @@ impl Peers {
     }
 
     /// Returns true if so many members have a different layout that this node must refuse requests. Always false once
-    /// the upgrade from the first release is finalized, because the members have then agreed on this node's layout.
+    /// the members have agreed on a record, and with it on this node's layout.
     pub fn is_outvoted(&self) -> bool {
-        self.0.layouts.is_outvoted() && !self.0.endpoint.identity().refuses(Protocol::PeerV5)
+        self.0.layouts.is_outvoted() && !self.0.endpoint.identity().has_cluster_id()
     }
 
     /// The remote addresses of the links to `node`. They usually equal its listening address, because a node dials from

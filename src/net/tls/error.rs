@@ -36,8 +36,7 @@ pub enum TlsError {
     ForeignAuthority { origin: String, authority: String, why: String },
     #[error(
         "{one} and {other} have different layouts and cannot be linked: give all nodes the same [layout] (addresses may differ) and \
-         restart them. If the upgrade has been finalized, also check that both run the new release, and that a new node uses \
-         `join`"
+         restart them. Also check that both support the cluster's version, and that a new node uses `join`"
     )]
     OtherLayout { one: PeerIdentity, other: PeerIdentity },
     #[error(

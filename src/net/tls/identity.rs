@@ -1,6 +1,7 @@
 //! Loads and validates the TLS credentials of a node or client.
 
 use std::ops::Range;
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::atomic::AtomicU16;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
@@ -18,6 +19,7 @@ use super::pem::{certificates, certified, parsed, private_key, read};
 use super::subject::{check_name, cluster_of_authority, is_admin, subject_name, subject_of, user_of};
 use super::{PeerIdentity, Role, SECONDS_A_DAY, TlsError};
 use crate::net::fingerprint::Fingerprint;
+use crate::ring::record::{LATEST_VERSION, OLDEST_VERSION};
 
 /// The TLS credentials of a node or client: its certificate, its private key and the authorities it trusts.
 #[derive(Clone)]
@@ -30,6 +32,8 @@ pub struct Identity {
     reset_key: Arc<::ring::hmac::Key>,
     /// Hash of the cluster's first layout; `None` for clients.
     pub(super) layout: Option<u64>,
+    /// The protocol versions that this program speaks.
+    pub(super) versions: RangeInclusive<u16>,
     /// The lowest protocol version allowed on links between nodes, or 0 while it is unknown. Shared by all clones.
     pub(super) peer_version_min: Arc<AtomicU16>,
     /// The cluster's ID, once the node has a record with one. Shared by all clones.
@@ -127,8 +131,19 @@ impl Identity {
         let credentials = Credentials { certified: Arc::new(certified), roots, not_after_s, validity_s };
         let credentials = Arc::new(RwLock::new(credentials));
         let (cluster, peer_version_min, refused) = (cluster.into(), Arc::default(), Arc::default());
-        let (layout, cluster_id) = (None, Arc::default());
-        Ok(Self { cluster, bearer, credentials, provider, reset_key, layout, peer_version_min, cluster_id, refused })
+        let (layout, versions, cluster_id) = (None, OLDEST_VERSION..=LATEST_VERSION, Arc::default());
+        Ok(Self {
+            cluster,
+            bearer,
+            credentials,
+            provider,
+            reset_key,
+            layout,
+            versions,
+            peer_version_min,
+            cluster_id,
+            refused,
+        })
     }
 
     /// Replaces the certificate, key and trusted authorities of this identity and all its clones with those of `new`.

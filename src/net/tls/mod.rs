@@ -12,8 +12,7 @@
 //! cluster, even if both clusters share an authority. A certificate may list further host names and addresses for the
 //! RESP listener.
 //!
-//! An admin certificate is a client certificate whose subject has the organizational unit `admin`. Nodes of the first
-//! release ignore that unit, and see an ordinary client.
+//! An admin certificate is a client certificate whose subject has the organizational unit `admin`.
 //!
 //! A client certificate with the unit `user:NAME` has only the rights of that user. An admin certificate that names a
 //! user has the unit `admin,user:NAME`.
@@ -45,7 +44,7 @@ pub use subject::{PeerIdentity, Role, hosts_of};
 pub(super) use subject::{is_admin, user_of};
 
 /// The oldest wire protocol version that nodes and clients speak. Later versions are negotiated by ALPN.
-pub const PROTOCOL: u32 = 5;
+pub const PROTOCOL: u32 = 11;
 
 const DOMAIN: &str = "tidewater";
 /// The organizational unit that marks an admin certificate.

@@ -7,21 +7,12 @@ use super::Inventory;
 use crate::data::collect::CollectTree;
 use crate::data::context::Context;
 use crate::data::id::{NodeId, Partition};
-use crate::ring::capability::Capability;
 use crate::ring::record::{Phase, Record};
 use crate::ring::view::View;
 
-/// Fails unless a backup may be taken now. The cluster version must have backups. Below version 10, an eviction
-/// or a layout change past its copy phase also forbids a backup, because an earlier release would restore it wrongly.
+/// Fails unless a backup may be taken now.
 pub(crate) fn check_record(record: &Record) -> Result<(), &'static str> {
-    if !record.has(Capability::Backups) {
-        Err("backups need cluster version 6; run `tidewater upgrade finalize` first")
-    } else if !record.has(Capability::BackupsInChanges) && (!record.evicted.is_empty() || late_phase(record).is_some())
-    {
-        Err("a layout change is moving writes to new owners; wait for it with `tidewater layout show --wait`")
-    } else {
-        Ok(())
-    }
+    if record.is_founded() { Ok(()) } else { Err("this node waits for its cluster, which `tidewater status` shows") }
 }
 
 /// Returns the phase of a change in which the other layout's owners may alone have a write. A backup is then partial: the layout
@@ -59,7 +50,7 @@ impl Coverage {
         let has_all = view.layout.members.iter().all(|member| included.contains(&member.id));
         let is_complete = has_all && view.phase().is_none_or(|phase| phase == Phase::Copy);
         if !is_complete {
-            Self::check_new(view, |node, at| included.contains(&node) && has_caught_up(checkpoints, node, at))?;
+            Self::check_halves(view, |node, at| included.contains(&node) && has_caught_up(checkpoints, node, at))?;
         }
         Ok(Self { included, is_complete })
     }
@@ -71,20 +62,8 @@ impl Coverage {
 
     /// Checks that `counts` is true for half of each partition's owners. Those intersect every majority: one of two is
     /// enough, and so are two of three. The error counts the failing partitions.
-    fn check_halves(view: &View, counts: impl Fn(NodeId, Partition) -> bool) -> Result<(), u32> {
-        Self::check_shares(view, view.owner_count().div_ceil(2), counts)
-    }
-
-    /// Checks that `counts` is true for as many owners as a new backup needs. A release below cluster version 10 verifies only a
-    /// backup with a majority.
-    pub(crate) fn check_new(view: &View, counts: impl Fn(NodeId, Partition) -> bool) -> Result<(), u32> {
-        match view.has(Capability::BackupsInChanges) {
-            true => Self::check_halves(view, counts),
-            false => Self::check_shares(view, view.owner_count() / 2 + 1, counts),
-        }
-    }
-
-    fn check_shares(view: &View, needed: usize, counts: impl Fn(NodeId, Partition) -> bool) -> Result<(), u32> {
+    pub(crate) fn check_halves(view: &View, counts: impl Fn(NodeId, Partition) -> bool) -> Result<(), u32> {
+        let needed = view.owner_count().div_ceil(2);
         let is_uncovered =
             |partition: &Partition| view.owners(*partition).filter(|node| counts(*node, *partition)).count() < needed;
         match (0..view.layout.partitions).map(Partition).filter(is_uncovered).count() {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -19,6 +20,7 @@ use crate::node::replica::sync::own_writes::dots_in_pages;
 use crate::node::replica::sync::snapshot::is_installing;
 use crate::node::replica::{decode, inspect, upper_bound};
 use crate::storage::{Space, Storage, StoreError};
+use crate::wire::codec;
 
 /// The most rows, and bytes of rows, of one key that are held in memory to decide whether the key is live.
 const KEY_ROWS_MAX: usize = 1_000;
@@ -61,6 +63,10 @@ pub(crate) struct PartitionInventory {
 }
 
 impl Inventory {
+    pub(crate) fn encode(&self) -> Bytes {
+        codec::encode_v7(self)
+    }
+
     /// Reads and decodes every row, log entry and hint of `store`. Keys expired by `as_of_ms` are not counted.
     pub(crate) fn read(store: &dyn Storage, partitions: u16, as_of_ms: u64) -> Result<Self, StoreError> {
         Self::read_with_rests(store, partitions, as_of_ms, &|| ())

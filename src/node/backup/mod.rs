@@ -16,7 +16,7 @@ mod lease;
 mod restore;
 
 pub(crate) use coverage::{Coverage, Expected, check_record, late_phase};
-pub(crate) use inventory::Inventory;
+pub(crate) use inventory::{Inventory, PartitionInventory};
 pub(crate) use lease::{HintLease, LEASE_US};
 pub(crate) use restore::{LAST_BACKUP_KEY, STORE_ID_KEY, co_owner_batch, restore_batch, restored_record};
 

@@ -12,7 +12,7 @@ use crate::node::replica::cache::object_cache::Objects;
 use crate::node::replica::{Overlay, Replica};
 use crate::node::{fence, log_records, serial};
 use crate::ring::layout::Layout;
-use crate::ring::record::Record;
+use crate::ring::record::{OLDEST_VERSION, Record};
 use crate::ring::view::View;
 use crate::storage::{Batch, Space, Storage, StoreError};
 use crate::wire::codec;
@@ -23,8 +23,8 @@ pub(crate) const STORE_ID_KEY: &[u8] = b"i";
 pub(crate) const LAST_BACKUP_KEY: &[u8] = b"B";
 
 /// Returns the cluster record of a restored cluster. `layout` is the backup's layout with the new addresses, and
-/// `epoch` and `version` are the backup's epoch and cluster version. Keeping the version lets the release that wrote
-/// the backup run the restored cluster.
+/// `epoch` and `version` are the backup's epoch and cluster version. The cluster keeps that version if this program
+/// supports it, so that the release that wrote the backup can run the restored cluster.
 ///
 /// The record's `origin`, which identifies the cluster, is a hash of the two IDs and the layout. A node therefore
 /// refuses survivors of the old cluster, and nodes from another restore, another backup or with other addresses.
@@ -39,7 +39,7 @@ pub(crate) fn restored_record(
         origin: hash64(&codec::encode(&(backup_id, restore_id, layout))),
         epoch,
         settled: epoch,
-        version,
+        version: version.max(OLDEST_VERSION),
         // A layout version above 1 makes the record override the `[layout]` setting.
         ..Record::first(layout.successor())
     }
@@ -55,7 +55,6 @@ pub(crate) fn co_owner_batch(store: &dyn Storage, me: NodeId) -> Result<Batch, S
     let (view, mut overlay) = (View::of_record(&record), Overlay::new(store));
     let is_dropped = |partition: &Partition| view.is_holder(*partition, me) && !view.is_owner(*partition, me);
     let mut replica = Replica::new(Incarnation(0), record.layout.partitions, Objects::new(0, 0));
-    replica.cluster_version = record.version;
     log_records::unpack(&mut overlay)?;
     replica.undo_installations(&mut overlay, Now { wall_ms: 0, mono_us: 0 }, is_dropped)?;
     for partition in (0..record.layout.partitions).map(Partition).filter(is_dropped) {

@@ -11,7 +11,7 @@ use crate::node::fence::{self, Fences};
 use crate::node::replica::Overlay;
 use crate::ring::layout::Layout;
 use crate::ring::record::tests::layout;
-use crate::ring::record::{Change, LATEST_VERSION, Phase, Record};
+use crate::ring::record::{Change, Phase, Record};
 use crate::ring::view::View;
 use crate::storage::{MemoryStore, Space, Storage};
 use crate::wire::message::Fence;
@@ -83,16 +83,15 @@ fn each_missing_write_widens_the_expected_number_of_keys() {
 }
 
 #[test]
-fn backups_need_version_6_and_in_the_late_phases_of_a_change_version_10() {
+fn a_backup_needs_a_founded_cluster_in_any_phase() {
     let first = Record::first(layout(1, &["a"]));
-    assert!(check_record(&first).unwrap_err().contains("tidewater upgrade finalize"));
-    let stable = Record { version: LATEST_VERSION, ..first };
+    assert!(check_record(&first).unwrap_err().contains("waits for its cluster"));
+    let stable = first.successor();
     assert_eq!(check_record(&stable), Ok(()));
     for phase in Phase::ALL {
         let change = Some(Change { phase, other: stable.layout.successor() });
         let changing = Record { change, ..stable.clone() };
         assert_eq!(check_record(&changing), Ok(()));
-        assert_eq!(check_record(&Record { version: 9, ..changing }).is_ok(), phase == Phase::Copy);
     }
 }
 

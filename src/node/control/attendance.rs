@@ -9,7 +9,6 @@ use crate::data::collect::CollectTree;
 use crate::data::id::{NodeId, StoreId};
 use crate::node::handover::Progress;
 use crate::node::injected_bugs::InjectedBug;
-use crate::ring::capability::Capability;
 use crate::ring::record::Record;
 use crate::wire::control::Observation;
 
@@ -68,7 +67,7 @@ impl Control {
     /// Returns what the driver needs to know from this node, if the record gives it a use for that.
     pub(super) fn observation(&self) -> Option<Observation> {
         let (record, progress) = (&self.state.record, &self.roll.progress);
-        if !record.has(Capability::Absences) || record.epoch == 0 {
+        if record.epoch == 0 {
             return None;
         }
         let members = record.active().map(|member| member.id);
@@ -119,7 +118,7 @@ impl Control {
     /// Returns the record with a new list of absent members, if that list must change.
     pub(super) fn next_absent(&self) -> Option<Record> {
         let record = &self.state.record;
-        if !record.has(Capability::Absences) || record.is_stable() && record.attendance.absent.is_empty() {
+        if record.is_stable() && record.attendance.absent.is_empty() {
             return None;
         }
         let is_missing = |node: &NodeId| self.is_missing(*node) && record.may_be_absent(*node);

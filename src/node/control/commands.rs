@@ -11,7 +11,6 @@ use crate::ring::record::{Command, CommandError, LATEST_VERSION, Record};
 pub(crate) const COMMAND_TIMEOUT_US: u64 = 8_000_000;
 /// A member that has not reported its version within this time blocks the finalization of an upgrade.
 const SURVEY_TIMEOUT_US: u64 = 3_000_000;
-const AWAITS_MEMBERS: &str = "this new cluster waits for a member, which `tidewater status` names; nothing was changed";
 
 /// An operator's command, such as a layout change, whose outcome is not known yet.
 pub(super) struct PendingCommand {
@@ -86,21 +85,15 @@ impl Control {
     }
 
     fn record_for(&self, pending: &mut PendingCommand, waited_us: u64) -> Result<Option<Record>, CommandError> {
-        if pending.command == Command::Finalize && self.bug != InjectedBug::FinalizeUnchecked {
-            let version = |node| self.survey.as_ref().and_then(|survey| survey.versions.get(&node).copied());
-            let old = self.state.record.active().filter(|member| version(member.id) < Some(LATEST_VERSION));
-            let old: Vec<String> = old.map(|member| member.name.clone()).collect();
+        if pending.command == Command::Finalize {
+            let old = self.members_below(LATEST_VERSION);
             if !old.is_empty() {
                 return if waited_us < SURVEY_TIMEOUT_US { Ok(None) } else { Err(CommandError::NotUpgraded(old)) };
             }
         }
         // A member that has not appeared yet may hold another record. Only a recovery gives that member up.
         if self.state.record.is_provisional() && !matches!(pending.command, Command::Recover(_)) {
-            return if waited_us < SURVEY_TIMEOUT_US {
-                Ok(None)
-            } else {
-                Err(CommandError::BadPolicy(AWAITS_MEMBERS.into()))
-            };
+            return if waited_us < SURVEY_TIMEOUT_US { Ok(None) } else { Err(CommandError::NotFinalized) };
         }
         if waited_us >= COMMAND_TIMEOUT_US {
             return Err(CommandError::NoMajority);

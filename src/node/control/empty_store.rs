@@ -2,12 +2,24 @@
 //!
 //! Such a node starts with the record that its configuration implies. If its disk was wiped, the real record may make
 //! `lock:` serial, and the node must not grant `lock:a` by itself. It therefore serves no key until a member has sent
-//! the record, a majority has founded the cluster, or an older cluster has turned out to have no record.
+//! the record, or a majority has founded the cluster.
 
 use std::collections::BTreeSet;
 
-use super::{Control, ControlOutbox};
-use crate::ring::capability::Capability;
+use super::Control;
+use crate::storage::{Space, Storage, StoreError};
+
+/// Returns true if the store holds no rows, log entries or hints.
+pub(crate) fn is_store_empty(store: &dyn Storage) -> Result<bool, StoreError> {
+    let mut is_empty = true;
+    for space in [Space::Rows, Space::Log, Space::Hints] {
+        store.scan(space, &[], &[0xff; 16], &mut |_, _| {
+            is_empty = false;
+            false
+        })?;
+    }
+    Ok(is_empty)
+}
 
 impl Control {
     /// Sets whether this node's store is new, and has not been in contact with the cluster since its creation.
@@ -19,20 +31,10 @@ impl Control {
     /// Returns true if this node may serve keys under its record.
     pub(crate) fn knows_record(&self) -> bool {
         let is_majority = |members: &BTreeSet<_>| members.len() * 2 > self.state.record.voters().count();
-        // A new cluster must take no write at its first version, which has weaker guarantees.
         let is_known = match self.is_founding() {
             true => self.state.record.is_provisional(),
             false => self.without_record.as_ref().is_none_or(is_majority),
         };
         is_known && !self.is_listening()
-    }
-
-    /// Records that a member runs an earlier release, whose newest cluster version is `version`.
-    pub(crate) fn meet_earlier_release(&mut self, version: u16, out: &mut ControlOutbox) {
-        // A cluster with policies admits no member below this version.
-        if !Capability::SerialPolicies.is_in(version) {
-            self.without_record = None;
-        }
-        self.stop_founding(out);
     }
 }

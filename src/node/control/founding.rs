@@ -1,56 +1,36 @@
-//! Raises a new cluster to the latest version without an operator.
+//! Takes a new cluster to its first agreed record, without an operator.
 //!
-//! A *founder* is a node whose store this release created, which no earlier release has opened, and which has met only
-//! other founders. A cluster that consists of founders has no release to roll back to, so it finalizes itself. Until all
-//! its members have met, a majority of them serves under a provisional record (`provisional`).
-//!
-//! An empty store alone proves nothing. An operator may upgrade by replacing n1, n2 and n3 in turn with empty nodes.
-//! Then n1 meets an old release, and n3 meets n1, so neither remains a founder.
+//! A *founder* is a member whose record has epoch 0: its store is new or emptied, or its cluster has never voted. The founders
+//! announce themselves to the first voter, which proposes the record of epoch 1 once all of them can vote. Until then, a
+//! majority of them serves under a provisional record (`provisional`).
 //!
 //! ```text
-//! Meta  'F'  ->  the data directory's start count at the founder's latest start, and the byte 1
+//! Meta  'F'  ->  the [`FounderMark`]; only the key counts
 //! ```
-//! Earlier releases count their starts, which invalidates the mark. Their own marks lack the last byte.
 
 use std::collections::BTreeSet;
 
 use super::{Control, ControlOutbox};
 use crate::data::id::NodeId;
 use crate::node::in_turn::in_turn;
-use crate::node::injected_bugs::InjectedBug;
-use crate::ring::record::{Command, Record};
+use crate::ring::record::Record;
 use crate::storage::{Batch, Space, Storage, StoreError};
 use crate::wire::control::ControlBody;
 
 const KEY: &[u8] = b"F";
 
-/// Rewrites an error that asks for `upgrade finalize`, for a cluster that will finalize itself. Nodes and clients match on
-/// the original texts, so only what a person reads is rewritten.
-pub(crate) fn with_founding_advice(error: &str) -> Option<String> {
-    let (cause, _) = error.split_once("run `tidewater upgrade finalize`")?;
-    let cause =
-        cause.split_once(": once every node runs").map_or(cause, |(cause, _)| cause).trim_end_matches([';', ' ']);
-    Some(format!("{cause}; this new cluster waits for a member, which `tidewater status` names"))
+pub(crate) fn with_founding_advice(_: &str) -> Option<String> {
+    None
 }
 
-/// The stored proof that only this release has used a store, and that its node has met no node of an older cluster.
+/// The stored proof that a store began with the configured layout, and not with a record that its node fetched through `join`.
 pub(crate) struct FounderMark;
 
 impl FounderMark {
-    /// Returns true if the node is a founder at its data directory's start number `starts`, and updates the mark.
-    /// `is_unused` is true if no earlier start has written to the store, for example because the first one failed.
-    pub(crate) fn renew(store: &dyn Storage, starts: u64, is_unused: bool) -> Result<bool, StoreError> {
-        let mark = store.get(Space::Meta, KEY)?;
-        let mark_at = |starts: u64| [&starts.to_be_bytes()[..], &[1]].concat();
-        let is_founder = is_unused || mark.as_deref() == Some(&mark_at(starts.wrapping_sub(1))[..]);
-        if is_founder {
-            let mut batch = Batch::new();
-            batch.put(Space::Meta, KEY, mark_at(starts));
-            store.commit(&batch, true)?;
-        } else if mark.is_some() {
-            Self::delete(store)?;
-        }
-        Ok(is_founder)
+    pub(crate) fn store(store: &dyn Storage) -> Result<(), StoreError> {
+        let mut batch = Batch::new();
+        batch.put(Space::Meta, KEY, Vec::new());
+        store.commit(&batch, true)
     }
 
     pub(crate) fn exists(store: &dyn Storage) -> Result<bool, StoreError> {
@@ -74,35 +54,20 @@ pub(super) struct Founders {
 }
 
 impl Control {
-    /// Sets whether this node has a valid [`FounderMark`].
-    pub(crate) fn with_founder_mark(self, has_mark: bool) -> Self {
-        // Only a founder holds a provisional record, and a failed start can invalidate its mark.
-        let has_mark =
-            has_mark || self.state.record.is_provisional() || self.bug == InjectedBug::UpgradeFinalizesItself;
-        let is_founder = has_mark && self.state.record.epoch == 0 && self.state.record.is_active(self.me);
-        Self { founders: is_founder.then(Founders::default), ..self }
-    }
-
     /// Sets the random number that a cluster gets if this node founds it.
     pub(crate) fn with_salt(self, salt: u64) -> Self {
         Self { salt, ..self }
     }
 
-    /// Returns true if this node still expects its cluster to finalize itself.
+    /// Returns true if this node is a member that knows of no agreed record.
     pub(crate) fn is_founding(&self) -> bool {
         self.founders.is_some()
     }
 
-    /// Records that a member runs an earlier release or is not a founder, so that only an operator may finalize.
-    pub(crate) fn stop_founding(&mut self, out: &mut ControlOutbox) {
-        out.must_delete_founder_mark |= self.founders.take().is_some();
-        out.must_store |= self.state.record.revoke_provisional();
-    }
-
-    /// Announces a founder to the first voter, which proposes the new version, and in a new round to a few others.
+    /// Announces a founder to the first voter, which proposes the first record, and in a new round to a few others.
     pub(super) fn announce_founder(&mut self, is_new_round: bool, out: &mut ControlOutbox) {
         let Some(founders) = &mut self.founders else { return };
-        // A member that has stopped announcing itself may have been replaced by an earlier release.
+        // A member that has stopped announcing itself may have lost its vote with its disk.
         if is_new_round {
             founders.voters.clear();
         }
@@ -121,21 +86,19 @@ impl Control {
         }
     }
 
-    pub(super) fn take_founder(&mut self, from: NodeId, may_vote: bool, out: &mut ControlOutbox) {
-        match &mut self.founders {
-            Some(founders) => {
-                founders.met.insert(from);
-                founders.voters.extend(may_vote.then_some(from));
-            }
-            None => self.send(from, ControlBody::NotFounder, out),
+    pub(super) fn take_founder(&mut self, from: NodeId, may_vote: bool) {
+        if let Some(founders) = &mut self.founders {
+            founders.met.insert(from);
+            founders.voters.extend(may_vote.then_some(from));
         }
     }
 
-    /// Returns the record with the latest version, if this node is the first voter and all members are founders.
+    /// Returns the record of epoch 1, if this node is the first voter, and all members can vote and support its version.
     pub(super) fn founding_record(&self) -> Option<Record> {
-        let (founders, mut voters) = (self.founders.as_ref()?, self.state.record.voters());
-        let is_new = voters.next() == Some(self.me) && voters.all(|node| founders.voters.contains(&node));
-        let record = is_new.then(|| self.state.record.after(&Command::Finalize, |_| true).ok())??;
-        Some(if self.state.record.is_provisional() { record } else { Record { salt: self.salt, ..record } })
+        let (founders, own) = (self.founders.as_ref()?, &self.state.record);
+        let mut voters = own.voters();
+        let all_can_vote = voters.next() == Some(self.me) && voters.all(|node| founders.voters.contains(&node));
+        let salt = if own.is_provisional() { own.salt } else { self.salt };
+        (all_can_vote && self.members_below(own.version).is_empty()).then(|| Record { salt, ..own.successor() })
     }
 }

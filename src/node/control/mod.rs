@@ -36,6 +36,7 @@ use crate::ring::record::{CommandError, LATEST_VERSION, Phase, Record};
 use crate::wire::control::{ControlBody, ControlMessage, Vote};
 use attendance::Roll;
 use commands::PendingCommand;
+pub(crate) use empty_store::is_store_empty;
 use fencing::Countdown;
 use founding::Founders;
 pub(crate) use founding::{FounderMark, with_founding_advice};
@@ -43,6 +44,7 @@ use paxos::{Proposal, Quorum};
 use sole_member::Listening;
 pub(crate) use sole_member::{LISTEN_US, SupersededMark};
 pub(crate) use state::ControlState;
+pub(super) use state::KEY as STATE_KEY;
 pub(crate) use succession::{ListedAddress, StoreHistory};
 use survey::MemberPoll;
 
@@ -58,8 +60,6 @@ pub(crate) struct ControlOutbox {
     /// True if [`Control::state`] has changed and must be fsynced. The cluster record in it (the agreed layout and
     /// version) must then be passed to the shards.
     pub must_store: bool,
-    /// True if the cluster has turned out not to be new, so that the [`FounderMark`] must be deleted.
-    pub must_delete_founder_mark: bool,
     /// The record of the cluster in whose place this node has served alone. The [`SupersededMark`] must be stored, and
     /// the node must stop serving.
     pub superseded_by: Option<Record>,
@@ -92,6 +92,8 @@ pub(crate) struct Control {
     /// The highest round of any Paxos ballot that this node has seen in the vote on the next cluster record.
     highest_round: u64,
     command: Option<PendingCommand>,
+    /// The newest cluster version that this node supports.
+    newest_version: u16,
     /// Set while this node is a founder of a new cluster.
     founders: Option<Founders>,
     /// The [`Record::salt`] that this node proposes for a new cluster.
@@ -110,8 +112,8 @@ pub(crate) struct Control {
 impl Control {
     /// Creates the control plane of a process. `seed` must differ between processes.
     pub(crate) fn new(me: NodeId, mut state: ControlState, seed: u64, bug: InjectedBug) -> Self {
-        // The survey that restores a vote also waits for nodes of the first release, so both bugs skip it.
-        state.may_vote |= matches!(bug, InjectedBug::WipedNodesVote | InjectedBug::FinalizeUnchecked);
+        state.may_vote |= bug == InjectedBug::WipedNodesVote;
+        let is_founder = state.record.epoch == 0 && state.record.is_active(me);
         Self {
             me,
             state,
@@ -128,7 +130,8 @@ impl Control {
             propose_at_us: 0,
             highest_round: 0,
             command: None,
-            founders: None,
+            newest_version: LATEST_VERSION,
+            founders: is_founder.then(Founders::default),
             salt: 0,
             without_record: None,
             listening: None,
@@ -228,7 +231,7 @@ impl Control {
             ControlBody::Survey { nonce } => {
                 self.share_provisional(from, out);
                 let vote = Box::new(self.state.vote.clone());
-                self.send(from, ControlBody::Surveyed { nonce, version: LATEST_VERSION, vote }, out);
+                self.send(from, ControlBody::Surveyed { nonce, version: self.newest_version, vote }, out);
                 // A vote may follow the first survey of a cluster.
                 if !self.state.may_vote {
                     self.start_survey(out);
@@ -240,8 +243,7 @@ impl Control {
                 self.take_survey_answer(route.target, route.nonce, version, *vote, out);
             }
             body @ ControlBody::RelayedAnswer { route, .. } => self.send(route.asker, body, out),
-            ControlBody::Founder { may_vote } => self.take_founder(from, may_vote, out),
-            ControlBody::NotFounder => self.stop_founding(out),
+            ControlBody::Founder { may_vote } => self.take_founder(from, may_vote),
             // In epoch 0, a node that was wiped after the first survey has no other reason to restore its vote.
             ControlBody::Prepare { .. } if !self.state.may_vote && self.state.record.is_active(self.me) => {
                 self.start_survey(out)

@@ -1,19 +1,19 @@
-//! Lets a majority of founders serve at the latest version while the other members are absent.
+//! Lets a majority of founders serve while the other members are absent.
 //!
 //! An absent member may be late, or it may hold the data of a cluster whose other disks were lost. Both cases look alike,
-//! so the founders decide nothing that would lock it out. They use a *provisional* record, which has the latest version but still
+//! so the founders decide nothing that would lock it out. They use a *provisional* record, which still has
 //! epoch 0. Such a record gives the cluster no ID and refuses no link, and any agreed record replaces it.
 //!
 //! ```text
-//!                 a majority are founders                 all members are founders
-//!  first record ───────────────────────────> provisional ──────────────────────────> epoch 1
-//!               <───────────────────────────      │
-//!                 a member is no founder          └────> the record that a member already has
+//!              a majority are founders                  all members are founders
+//!  unfounded ───────────────────────────> provisional ──────────────────────────> agreed, in epoch 1
+//!      │                                       │
+//!      └───────────────────────────────────────┴────> the agreed record that a member already has
 //! ```
 
 use super::{Control, ControlOutbox};
 use crate::data::id::NodeId;
-use crate::ring::record::{LATEST_VERSION, Record};
+use crate::ring::record::Record;
 
 /// How many ticks a founder runs before it acts without all members. A member that is running answers within this time.
 const GRACE_TICKS: u64 = 15;
@@ -29,7 +29,7 @@ impl Control {
             record.voters().take_while(|node| *node != self.me).filter(|node| founders.met.contains(node));
         let has_waited = self.ticks > GRACE_TICKS * (1 + predecessors.take(PREDECESSORS_MAX).count() as u64);
         if has_waited && (founders.met.len() + 1) * 2 > record.voters().count() {
-            (self.state.record.version, self.state.record.salt) = (LATEST_VERSION, self.salt);
+            (self.state.record.has_majority, self.state.record.salt) = (true, self.salt);
             out.must_store = true;
             self.state.record.voters().filter(|peer| *peer != self.me).for_each(|peer| self.send_record(peer, out));
         }
@@ -46,9 +46,11 @@ impl Control {
     /// salts wins everywhere, and the record of epoch 1 keeps it.
     pub(super) fn take_provisional(&mut self, theirs: &Record, out: &mut ControlOutbox) {
         let own = &mut self.state.record;
-        let fits = self.founders.is_some() && (theirs.origin, theirs.version) == (own.origin, LATEST_VERSION);
+        let fits = self.founders.is_some() && theirs.origin == own.origin && theirs.version <= self.newest_version;
         if fits && (!own.is_provisional() || theirs.salt < own.salt) {
-            (own.version, own.salt) = (theirs.version, theirs.salt);
+            // This node may have stored data in the format of its own provisional version.
+            let version = if own.is_provisional() { own.version.max(theirs.version) } else { theirs.version };
+            (own.has_majority, own.version, own.salt) = (true, version, theirs.salt);
             out.must_store = true;
         }
     }

@@ -3,17 +3,16 @@
 //! ```text
 //! Meta  'L'  ->  ControlState
 //! ```
-//! The first release never reads this key, so a store that has it can still be rolled back.
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::replica::{Overlay, decode};
+use crate::node::replica::Overlay;
 use crate::ring::record::Record;
 use crate::storage::{Batch, Space, Storage, StoreError};
 use crate::wire::codec;
 use crate::wire::control::Vote;
 
-const KEY: &[u8] = b"L";
+pub(in crate::node) const KEY: &[u8] = b"L";
 
 /// The part of the control plane that must survive a restart.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -38,13 +37,17 @@ impl ControlState {
 
     /// Reads the stored state, if there is one.
     pub(crate) fn load(store: &dyn Storage) -> Result<Option<Self>, StoreError> {
-        store.get(Space::Meta, KEY)?.map(|bytes| decode(&bytes, "the cluster record")).transpose()
+        let Some(bytes) = store.get(Space::Meta, KEY)? else { return Ok(None) };
+        let state = codec::decode_v7(&bytes, codec::MESSAGE_BYTES_MAX);
+        state
+            .map(Some)
+            .map_err(|error| StoreError::Corrupt { doing: "decoding the cluster record", message: error.to_string() })
     }
 
     /// Returns the batch that stores this state. The commit must be fsynced.
     pub(crate) fn batch(&self, store: &dyn Storage) -> Batch {
         let mut overlay = Overlay::new(store);
-        overlay.put(Space::Meta, KEY.to_vec(), codec::encode(self));
+        overlay.put(Space::Meta, KEY.to_vec(), codec::encode_v7(self));
         overlay.into_batch()
     }
 }

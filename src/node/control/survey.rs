@@ -5,14 +5,13 @@ use std::collections::BTreeMap;
 use super::{Control, ControlOutbox, paxos};
 use crate::data::id::NodeId;
 use crate::node::in_turn::in_turn;
-use crate::ring::record::LATEST_VERSION;
 use crate::wire::control::{ControlBody, SurveyRoute, Vote};
 
 /// A poll of all members that are not evicted, for their Paxos votes and the newest cluster version they support.
 pub(super) struct MemberPoll {
     nonce: u64,
     /// For each member that has answered, the newest cluster version that it supports.
-    pub versions: BTreeMap<NodeId, u16>,
+    versions: BTreeMap<NodeId, u16>,
 }
 
 impl Control {
@@ -22,9 +21,16 @@ impl Control {
         if self.survey.is_none() {
             let nonce = self.draw();
             self.survey = Some(MemberPoll { nonce, versions: BTreeMap::new() });
-            self.take_survey_answer(self.me, nonce, LATEST_VERSION, Vote::default(), out);
+            self.take_survey_answer(self.me, nonce, self.newest_version, Vote::default(), out);
             self.repeat_survey(out);
         }
+    }
+
+    /// Returns the names of the members that have not reported, in the current survey, that they support `version`.
+    pub(super) fn members_below(&self, version: u16) -> Vec<String> {
+        let reported = |node| self.survey.as_ref().and_then(|survey| survey.versions.get(&node).copied());
+        let below = self.state.record.active().filter(|member| reported(member.id) < Some(version));
+        below.map(|member| member.name.clone()).collect()
     }
 
     pub(super) fn repeat_survey(&self, out: &mut ControlOutbox) {
@@ -78,7 +84,7 @@ impl Control {
     pub(super) fn take_relayed_survey(&self, from: NodeId, route: SurveyRoute, out: &mut ControlOutbox) {
         if route.target == self.me {
             let vote = Box::new(self.state.vote.clone());
-            self.send(from, ControlBody::RelayedAnswer { route, version: LATEST_VERSION, vote }, out);
+            self.send(from, ControlBody::RelayedAnswer { route, version: self.newest_version, vote }, out);
         } else {
             self.send(route.target, ControlBody::RelayedSurvey(route), out);
         }

@@ -6,9 +6,8 @@ use super::*;
 use crate::data::id::StoreId;
 use crate::node::handover::Progress;
 use crate::ring::record::tests::{finalized, layout};
-use crate::ring::record::{Command, FIRST_VERSION, Transition};
+use crate::ring::record::{Command, Standing, Transition};
 use crate::ring::recovery::Recovery;
-use crate::storage::{MemoryStore, Space, Storage};
 use crate::wire::control::Ballot;
 use crate::wire::message::Fence;
 
@@ -36,10 +35,10 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn start(&mut self, name: &str, state: ControlState, has_mark: bool) {
+    fn start(&mut self, name: &str, state: ControlState) {
         let control = Control::new(id(name), state, id(name).0 ^ self.now_us, self.bug);
         let control = control.with_store(StoreId(id(name).0)).with_horizon(self.horizon_us);
-        self.running.insert(id(name), control.with_founder_mark(has_mark).with_salt(id(name).0));
+        self.running.insert(id(name), control.with_salt(id(name).0));
         self.run();
     }
 
@@ -107,12 +106,12 @@ fn recover(lost: &[&str]) -> Command {
 }
 
 #[test]
-fn an_empty_store_waits_for_the_record_or_for_a_majority_without_one() {
+fn an_empty_store_waits_for_the_record_or_for_a_majority_of_founders() {
     let first = || ControlState::new(Record::first(layout(3, &NAMES)));
     let report = || ControlBody::Report { done: false };
     for (from, epoch, body, is_known) in [
-        ("b", 0, report(), true),
-        ("stranger", 0, report(), false),
+        ("b", 0, report(), false),
+        ("b", 0, ControlBody::Record(Box::new(Record { has_majority: true, ..first().record })), true),
         ("b", 1, report(), false),
         ("b", 1, ControlBody::Record(Box::new(empty().record)), true),
     ] {
@@ -128,26 +127,16 @@ fn the_first_vote_ends_although_a_majority_was_wiped_during_it() {
     let ballot = Ballot { round: 1, proposer: id("a") };
     let vote = Vote { promised: Some(ballot), accepted: Some((ballot, finalized(3, &NAMES))) };
     let mut cluster = Cluster::default();
-    cluster.start("b", first(), false);
-    cluster.start("c", first(), false);
-    cluster.start("a", ControlState { may_vote: true, vote, ..first() }, false);
+    cluster.start("b", first());
+    cluster.start("c", first());
+    cluster.start("a", ControlState { may_vote: true, vote, ..first() });
     assert_eq!(NAMES.map(|name| cluster.state(name).record.epoch), [1; 3]);
 }
 
-#[test]
-fn only_a_release_without_policies_proves_that_an_empty_store_lacks_none() {
-    for (version, is_known) in [(5, true), (6, true), (7, false)] {
-        let first = ControlState::new(Record::first(layout(3, &NAMES)));
-        let mut control = Control::new(id("a"), first, 1, InjectedBug::None).with_empty_store(true);
-        control.meet_earlier_release(version, &mut ControlOutbox::default());
-        assert_eq!(control.knows_record(), is_known, "version {version}");
-    }
-}
-
 /// Returns node `a` with an empty store and a layout that lists only itself.
-fn emptied_sole_member(is_founder: bool) -> Control {
+fn emptied_sole_member() -> Control {
     let control = Control::new(id("a"), ControlState::new(Record::first(layout(1, &["a"]))), 1, InjectedBug::None);
-    control.with_salt(9).with_founder_mark(is_founder).with_empty_store(true).with_listening(false)
+    control.with_salt(9).with_empty_store(true).with_listening(false)
 }
 
 /// Returns the record of a cluster that has grown from `a` to three members.
@@ -170,7 +159,7 @@ fn offer(control: &mut Control, from: &str, record: &Record) -> bool {
 
 #[test]
 fn an_emptied_sole_member_serves_and_decides_nothing_until_it_has_listened() {
-    let mut control = emptied_sole_member(true);
+    let mut control = emptied_sole_member();
     wait(&mut control, LISTEN_US - TICK_US);
     assert!(!control.knows_record() && control.record().epoch == 0);
     assert_eq!(control.submit(0, Command::Finalize, &mut ControlOutbox::default()), Err(CommandError::Busy));
@@ -182,7 +171,7 @@ fn an_emptied_sole_member_serves_and_decides_nothing_until_it_has_listened() {
 fn a_listening_node_waits_for_an_announced_record_and_prefers_one_with_other_members() {
     let outdated = Record { salt: 5, ..finalized(1, &["a"]) };
     for has_grown in [false, true] {
-        let mut control = emptied_sole_member(true);
+        let mut control = emptied_sole_member();
         wait(&mut control, LISTEN_US - TICK_US);
         let report = ControlMessage { epoch: 1, body: ControlBody::Report { done: false } };
         control.handle(0, id("joiner"), report, &mut ControlOutbox::default());
@@ -197,16 +186,16 @@ fn a_listening_node_waits_for_an_announced_record_and_prefers_one_with_other_mem
 #[test]
 fn a_sole_member_that_has_served_stops_instead_of_joining_other_members() {
     // The former cluster has another ID, was upgraded, or is the one from which an old copy of the disk stems.
-    for (is_founder, salt) in [(true, 5), (true, 0), (true, 9), (false, 5), (false, 0)] {
-        let mut control = emptied_sole_member(is_founder);
+    for salt in [5, 0, 9] {
+        let mut control = emptied_sole_member();
         wait(&mut control, LISTEN_US);
         let own = control.state().clone();
-        assert!(offer(&mut control, "b", &grown(salt)), "{is_founder} {salt}");
+        assert!(offer(&mut control, "b", &grown(salt)), "{salt}");
         let mut out = ControlOutbox::default();
         control.greet(id("b"), &mut out);
         assert!(out.sends.is_empty() && *control.state() == own);
     }
-    let mut control = emptied_sole_member(true);
+    let mut control = emptied_sole_member();
     wait(&mut control, LISTEN_US);
     assert!(!offer(&mut control, "joiner", &grown(5)) && !offer(&mut control, "b", &Record { origin: 1, ..grown(5) }));
     let mut restarted = Control::new(id("a"), control.state().clone(), 1, InjectedBug::None).with_listening(true);
@@ -225,92 +214,70 @@ fn no_member_adopts_the_record_of_another_cluster() {
 fn a_majority_founds_a_cluster_and_the_last_member_confirms_its_salt() {
     for order in [["a", "b", "c"], ["c", "b", "a"], ["b", "c", "a"]] {
         let mut cluster = Cluster::default();
-        cluster.start(order[0], unfounded(), true);
+        cluster.start(order[0], unfounded());
         assert!(!cluster.running[&id(order[0])].knows_record());
-        cluster.start(order[1], unfounded(), true);
+        cluster.start(order[1], unfounded());
         let salt = cluster.state(order[0]).record.salt;
         let all_have = |cluster: &Cluster, epoch| {
             cluster
                 .running
                 .values()
-                .all(|it| it.knows_record() && it.record().revision() == (epoch, LATEST_VERSION, salt))
+                .all(|it| it.knows_record() && (it.record().epoch, it.record().salt) == (epoch, salt))
         };
         assert!(all_have(&cluster, 0), "{order:?}");
-        cluster.start(order[2], unfounded(), true);
+        cluster.start(order[2], unfounded());
         assert!(all_have(&cluster, 1), "{order:?}");
     }
 }
 
 #[test]
 fn a_wiped_majority_adopts_the_record_of_a_member_that_returns() {
-    for version in FIRST_VERSION..=LATEST_VERSION {
+    // The member has an agreed record, or has served under a provisional one whose salt is the lowest.
+    for (record, salt) in
+        [(Record { salt: 7, ..empty().record }, 7), (Record { has_majority: true, ..unfounded().record }, 0)]
+    {
         let mut cluster = Cluster::default();
-        cluster.start("a", unfounded(), true);
-        cluster.start("b", unfounded(), true);
+        cluster.start("a", unfounded());
+        cluster.start("b", unfounded());
         assert!(cluster.submit(Command::Evict { node: id("c"), accept_data_loss: true }).is_err());
         let provisional = &cluster.state("a").record;
-        assert_eq!((provisional.cluster_id(), provisional.agreed_version()), (None, FIRST_VERSION));
-        let record = Record { version, epoch: (version != FIRST_VERSION).into(), ..unfounded().record };
-        cluster.start("c", ControlState::new(record.clone()), false);
-        assert!(cluster.running.values().all(|it| it.knows_record() && *it.record() == record), "version {version}");
+        assert_eq!((provisional.standing(), provisional.cluster_id()), (Standing::Provisional, None));
+        cluster.start("c", ControlState::new(record));
+        let expected = Record { salt, ..empty().record };
+        assert!(cluster.running.values().all(|it| it.knows_record() && *it.record() == expected), "salt {salt}");
     }
-}
-
-#[test]
-fn an_upgraded_cluster_keeps_its_version_when_every_disk_is_replaced() {
-    let mut cluster = Cluster::default();
-    for has_mark in [false, true] {
-        for name in NAMES {
-            cluster.start(name, ControlState::new(Record::first(layout(3, &NAMES))), has_mark);
-            assert_eq!(cluster.state(name).record.version, FIRST_VERSION);
-        }
-    }
-    assert_eq!(cluster.submit(Command::Finalize), Ok(()));
-}
-
-#[test]
-fn a_start_of_an_earlier_release_invalidates_the_founder_mark() {
-    let store = MemoryStore::new();
-    assert_eq!(
-        [1, 2, 4, 5].map(|starts| FounderMark::renew(&store, starts, starts == 1).unwrap()),
-        [true, true, false, false]
-    );
-    let mut earlier_mark = crate::storage::Batch::new();
-    earlier_mark.put(Space::Meta, "F", 5_u64.to_be_bytes().to_vec());
-    store.commit(&earlier_mark, true).unwrap();
-    assert!(!FounderMark::renew(&store, 6, false).unwrap());
 }
 
 #[test]
 fn two_empty_members_without_a_link_regain_their_votes_through_the_third() {
     let mut cluster = Cluster { apart: [id("b"), id("c")].into(), ..Cluster::default() };
-    cluster.start("a", voter(), false);
-    cluster.start("b", empty(), false);
+    cluster.start("a", voter());
+    cluster.start("b", empty());
     assert!(!cluster.state("b").may_vote, "c may hold the only copy of its vote");
-    cluster.start("c", empty(), false);
+    cluster.start("c", empty());
     assert!(cluster.state("b").may_vote && cluster.state("c").may_vote);
 }
 
 #[test]
 fn survivors_without_votes_recover_and_retire_a_member_with_a_later_record() {
     let mut cluster = Cluster::default();
-    cluster.start("a", empty(), false);
-    cluster.start("b", empty(), false);
+    cluster.start("a", empty());
+    cluster.start("b", empty());
     assert_eq!(cluster.submit(Command::Evict { node: id("c"), accept_data_loss: true }), Err(CommandError::NoMajority));
     assert_eq!(cluster.submit(recover(&["c"])), Ok(()));
     let record = &cluster.state("b").record;
     assert!(record.is_stable() && record.layout.members.len() == 2, "{record:?}");
-    cluster.start("c", ControlState::new(Record { epoch: 500, ..finalized(3, &NAMES) }), false);
+    cluster.start("c", ControlState::new(Record { epoch: 500, ..finalized(3, &NAMES) }));
     assert!(cluster.state("c").is_retired && !cluster.state("a").record.is_active(id("c")));
 }
 
 #[test]
 fn a_recovery_needs_every_survivor_and_spares_a_member_that_one_of_them_reaches() {
     let mut cluster = Cluster { apart: [id("a"), id("c")].into(), ..Cluster::default() };
-    cluster.start("a", voter(), false);
+    cluster.start("a", voter());
     assert_eq!(cluster.submit(recover(&["c"])), Err(CommandError::NoMajority), "b is down");
-    cluster.start("b", voter(), false);
-    cluster.start("c", voter(), false);
+    cluster.start("b", voter());
+    cluster.start("c", voter());
     assert_eq!(cluster.submit(recover(&["b"])), Err(CommandError::StillUp("b".into())));
     assert_eq!(cluster.submit(recover(&["c"])), Err(CommandError::NoMajority), "b reaches c");
     assert_eq!(cluster.state("a").record.epoch, 1);
@@ -323,7 +290,7 @@ fn a_recovery_completes_an_interrupted_recovery_but_no_other_proposal() {
         let (mut cluster, mut state) = (Cluster::default(), voter());
         let accepted = state.record.after(&earlier, |_| false).unwrap();
         paxos::accept(&mut state.vote, Ballot { round: 1, proposer: id("b") }, accepted.clone());
-        cluster.start("a", state, false);
+        cluster.start("a", state);
         assert_eq!(cluster.submit(recover(&["b", "c"])), outcome);
         assert_eq!(cluster.state("a").record == accepted, outcome.is_err());
     }
@@ -334,10 +301,10 @@ fn a_recovery_replaces_an_interrupted_one_that_would_fence_a_survivor() {
     let (mut cluster, mut state) = (Cluster::default(), empty());
     let interrupted = state.record.after(&recover(&["c"]), |_| false).unwrap();
     paxos::accept(&mut state.vote, Ballot { round: 1, proposer: id("b") }, interrupted.clone());
-    cluster.start("a", state, false);
-    cluster.start("c", empty(), false);
+    cluster.start("a", state);
+    cluster.start("c", empty());
     assert_eq!(cluster.submit(recover(&["b"])), Ok(()));
-    cluster.start("b", ControlState::new(interrupted), false);
+    cluster.start("b", ControlState::new(interrupted));
     assert!(cluster.state("b").is_retired && !cluster.state("c").is_retired);
 }
 
@@ -362,9 +329,7 @@ fn a_vote_of_many_distant_members_ends_and_builds_at_most_one_placement_table() 
 fn the_founders_of_a_large_cluster_send_few_messages_at_a_time_and_finalize_it() {
     let names: Vec<String> = (0..30).map(|number| format!("n{number}")).collect();
     let state = ControlState::new(Record::first(layout(3, &names.iter().map(String::as_str).collect::<Vec<_>>())));
-    let start = |name: &String| {
-        (id(name), Control::new(id(name), state.clone(), id(name).0, InjectedBug::None).with_founder_mark(true))
-    };
+    let start = |name: &String| (id(name), Control::new(id(name), state.clone(), id(name).0, InjectedBug::None));
     let (mut out, (_, mut lone)) = (ControlOutbox::default(), start(&names[1]));
     lone.tick(0, BTreeSet::new(), None, &mut out);
     assert!(out.sends.len() < names.len() / 2, "{} messages", out.sends.len());
@@ -400,10 +365,8 @@ fn a_change_ends_beside_one_dead_member_and_waits_in_the_copy_beside_two() {
         let record = Record { layout: Layout { partitions: 64, ..layout(3, &old) }, ..finalized(3, &old) };
         let mut cluster = Cluster { bug, ..Cluster::default() };
         let state = ControlState::new(record.clone());
-        old[..running]
-            .iter()
-            .for_each(|name| cluster.start(name, ControlState { may_vote: true, ..state.clone() }, false));
-        cluster.start("f", state.clone(), false);
+        old[..running].iter().for_each(|name| cluster.start(name, ControlState { may_vote: true, ..state.clone() }));
+        cluster.start("f", state.clone());
         let layout = Layout { members: layout(3, &new).members, ..record.layout.successor() };
         let joiners = [(id("f"), StoreId(id("f").0))].into();
         let begin = Transition { layout, evicted: BTreeSet::new(), accept_data_loss: false, joiners };
@@ -415,9 +378,7 @@ fn a_change_ends_beside_one_dead_member_and_waits_in_the_copy_beside_two() {
         );
         assert_eq!(cluster.state("a").record.attendance.absent.len(), 5 - running);
 
-        old[running..]
-            .iter()
-            .for_each(|name| cluster.start(name, ControlState { may_vote: true, ..state.clone() }, false));
+        old[running..].iter().for_each(|name| cluster.start(name, ControlState { may_vote: true, ..state.clone() }));
         let record = &cluster.state("e").record;
         assert!(record.is_stable() && record.layout.members.len() == 6 && record.attendance.absent.is_empty());
     }
@@ -431,7 +392,7 @@ fn downtime_of_c(cluster: &Cluster) -> u64 {
 fn each_epoch_of_a_countdown_records_a_whole_step_however_long_its_vote_takes() {
     for delay_us in [0, TICK_US, 3 * TICK_US] {
         let mut cluster = Cluster { horizon_us: 64_000_000, delay_us, ..Cluster::default() };
-        ["a", "b"].into_iter().for_each(|name| cluster.start(name, voter(), false));
+        ["a", "b"].into_iter().for_each(|name| cluster.start(name, voter()));
         cluster.run();
         let epochs = cluster.state("a").record.epoch - voter().record.epoch;
         assert!(epochs >= 3 && downtime_of_c(&cluster) == 4 * epochs, "{epochs} epochs at a delay of {delay_us} us");
@@ -441,18 +402,18 @@ fn each_epoch_of_a_countdown_records_a_whole_step_however_long_its_vote_takes() 
 #[test]
 fn a_downtime_counts_only_while_a_majority_runs_and_ends_when_the_member_returns() {
     let mut cluster = Cluster { horizon_us: 64_000_000, ..Cluster::default() };
-    cluster.start("a", voter(), false);
+    cluster.start("a", voter());
     assert_eq!(downtime_of_c(&cluster), 0);
-    cluster.start("b", voter(), false);
+    cluster.start("b", voter());
     assert_eq!(downtime_of_c(&cluster), 8, "two steps of four seconds");
     cluster.running.remove(&id("b"));
     cluster.run();
     let state = cluster.state("a").clone();
-    cluster.start("a", state.clone(), false);
+    cluster.start("a", state.clone());
     assert_eq!(downtime_of_c(&cluster), 8, "neither a minority nor a restart changes the count");
-    cluster.start("b", state, false);
+    cluster.start("b", state);
     assert_eq!(downtime_of_c(&cluster), 16);
-    cluster.start("c", voter(), false);
+    cluster.start("c", voter());
     assert_eq!(downtime_of_c(&cluster), 0);
 }
 
@@ -463,7 +424,7 @@ fn a_record_fences_a_member_only_with_the_consent_of_all_others() {
         [(2, InjectedBug::None, true), (1, InjectedBug::None, false), (1, InjectedBug::ConsentsNotAwaited, true)]
     {
         let mut cluster = Cluster { bug, horizon_us: 2_000_000, ..Cluster::default() };
-        ["a", "b"].into_iter().for_each(|name| cluster.start(name, voter(), false));
+        ["a", "b"].into_iter().for_each(|name| cluster.start(name, voter()));
         cluster.consents = NAMES[..consenting].iter().map(|name| (id(name), vec![fence])).collect();
         cluster.run();
         assert_eq!(cluster.state("b").record.attendance.is_fenced(fence.node, fence.store), is_fenced, "{bug:?}");
@@ -479,13 +440,13 @@ fn a_change_does_not_wait_for_a_member_that_dies_when_it_is_done_or_that_lacks_i
         ControlState { may_vote: true, ..ControlState::new(record.after(&Command::Apply(layout), |_| true).unwrap()) };
     let mut cluster = Cluster::default();
     // The change stays in its first phase without the joining node.
-    old.iter().for_each(|name| cluster.start(name, copy.clone(), false));
+    old.iter().for_each(|name| cluster.start(name, copy.clone()));
     cluster.running.remove(&id("e"));
     cluster.run();
     assert!(cluster.state("b").record.is_absent(id("e")));
     // The first voter returns with an empty disk, and cannot restore its vote without the dead member.
-    cluster.start("a", ControlState::new(cluster.state("b").record.clone()), false);
-    cluster.start("f", copy, false);
+    cluster.start("a", ControlState::new(cluster.state("b").record.clone()));
+    cluster.start("f", copy);
     let record = &cluster.state("b").record;
     assert!(record.is_stable() && record.is_absent(id("a")), "{record:?}");
 }

@@ -9,7 +9,6 @@ use super::{Overlay, PartitionState, Replica, STORED_BYTES_MAX, undecodable};
 use crate::data::clock::Hlc;
 use crate::data::context::Context;
 use crate::data::id::{Incarnation, Partition};
-use crate::ring::capability::Capability;
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 
@@ -37,7 +36,7 @@ const RETRIES: u8 = 1;
 /// written before it existed reads as "may have counters".
 const NOTHING_COUNTED: u8 = 2;
 const BOOTSTRAPPING: u8 = 4;
-/// Checkpoint flag: the partition may hold writes without their operation IDs. Earlier releases ignore it.
+/// Checkpoint flag: the partition may hold writes without their operation IDs.
 const ID_GAP: u8 = 8;
 
 impl Replica {
@@ -77,16 +76,13 @@ impl Replica {
                 dropped: state.dropped,
                 unsure: state.unsure,
             };
-            let encode =
-                if Capability::IntervalContexts.is_in(self.cluster_version) { codec::encode_v7 } else { codec::encode };
-            overlay.put(Space::Meta, checkpoint_key(partition), encode(&checkpoint));
+            overlay.put(Space::Meta, checkpoint_key(partition), codec::encode_v7(&checkpoint));
         }
     }
 }
 
 fn decode_checkpoint(bytes: &[u8]) -> Result<Checkpoint, StoreError> {
-    let decode = if codec::is_v7(bytes) { codec::decode_v7 } else { codec::decode };
-    decode(bytes, STORED_BYTES_MAX).map_err(|error| undecodable("a checkpoint", &error))
+    codec::decode_v7(bytes, STORED_BYTES_MAX).map_err(|error| undecodable("a checkpoint", &error))
 }
 
 /// Copies a partition's checkpoint, if it has one, into `state`. `incarnation` is the replica's current incarnation.

@@ -1,4 +1,4 @@
-//! Direct answers equal those from the rows, and the indexes survive the change of their format.
+//! Direct answers equal those from the rows.
 
 use std::ops::Bound::{Excluded, Included};
 
@@ -9,16 +9,13 @@ use crate::data::clock::{AsOf, Hlc};
 use crate::data::list::{End, ListOp};
 use crate::data::object::Object;
 use crate::data::op::{DeadlineCondition, Key, Op, Reply, Request};
-use crate::data::path::key_prefix;
 use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
 use crate::node::coordinator::plan;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::cache::object_cache::Objects;
 use crate::node::replica::{Overlay, Replica};
-use crate::ring::record::{OUTCOMES_VERSION, PROVENANCE_VERSION};
-use crate::storage::{Space, Storage};
+use crate::storage::Storage;
 use crate::wire::carriers::op::Decoded;
-use crate::wire::codec;
 use crate::wire::message::Scope;
 
 fn names(count: usize) -> Vec<Bytes> {
@@ -43,18 +40,6 @@ impl Cluster {
         let (decoded, as_of) = (Decoded::new(op), AsOf { wall_ms: self.now.wall_ms, floor: Hlc(0) });
         let direct = replica.answer_directly(&overlay, &key, decoded.operation(op), as_of).unwrap();
         (direct, plan::answer(op, &key, &object, None, as_of.wall_ms))
-    }
-
-    /// Returns one section of the first owner's index, without the common start of its keys.
-    fn index_section(&self, section: u8) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let (prefix, mut entries) = (key_prefix(self.view.partition_of(b"k"), &Key::new("k")), Vec::new());
-        let [from, to] = [section, section + 1].map(|section| [&b"z"[..], &prefix[..], &[section][..]].concat());
-        let mut visit = |at: &[u8], value: &[u8]| {
-            entries.push((at[from.len()..].to_vec(), value.to_vec()));
-            true
-        };
-        self.nodes[0].2.scan(Space::Meta, &from, &to, &mut visit).unwrap();
-        entries
     }
 }
 
@@ -100,44 +85,6 @@ fn the_index_gives_no_direct_answer_for_a_score_that_may_count_a_retry_twice() {
         cluster.call(0, request, Default::default()).0.result.unwrap();
         assert_eq!(cluster.both_answers(&range).0.is_some(), fresh);
     }
-}
-
-#[test]
-fn a_list_has_links_until_the_cluster_is_finalized_and_keeps_its_order_afterwards() {
-    let mut cluster = Cluster::new();
-    for version in [OUTCOMES_VERSION, PROVENANCE_VERSION] {
-        cluster.set_version(version);
-        for op in [
-            push(End::Right, 9),
-            push(End::Left, 4),
-            ListOp::Insert { before: true, pivot: "v6".into(), value: vec![7; 300].into() }.into_op(),
-            ListOp::Remove { count: 0, value: "v1".into() }.into_op(),
-            ListOp::Set { index: 0, value: "new".into() }.into_op(),
-            ListOp::Trim { start: 2, stop: -2 }.into_op(),
-        ] {
-            cluster.run(0, "k", op);
-            let all = ListOp::Range { start: 0, stop: -1 }.into_op();
-            assert_eq!(cluster.run(0, "k", all.clone()), cluster.both_answers(&all).1);
-            let entries = cluster.index_section(5);
-            for (at, (_, link)) in entries.iter().enumerate().filter(|_| version == OUTCOMES_VERSION) {
-                let (neighbours, _): ([Option<Vec<u8>>; 2], u64) = codec::decode(link, 1 << 10).unwrap();
-                assert_eq!(neighbours, [at.wrapping_sub(1), at + 1].map(|at| Some(entries.get(at)?.0[12..].to_vec())));
-            }
-        }
-    }
-}
-
-#[test]
-fn the_descending_section_is_kept_until_the_cluster_is_finalized() {
-    let mut cluster = Cluster::new();
-    cluster.set_version(OUTCOMES_VERSION);
-    cluster.run(0, "k", zadd(3_000));
-    cluster.run(0, "k", SortedOp::Remove { members: names(10) }.into_op());
-    cluster.wait(3);
-    assert_eq!([0, 1].map(|section| cluster.index_section(section).len()), [2_990; 2]);
-    cluster.set_version(PROVENANCE_VERSION);
-    cluster.wait(3);
-    assert_eq!([0, 1].map(|section| cluster.index_section(section).len()), [2_990, 0]);
 }
 
 #[test]

@@ -1,8 +1,7 @@
 //! Checks layout changes. All other checkers apply during a change too. An epoch is a revision of the cluster record,
 //! which holds the layout. An old copy is a node's data for a partition that the node no longer owns.
 //!
-//! 1. Each epoch has one record, and an upgrade is finalized only if no member runs the first release. Only an
-//!    operator finalizes a cluster in which a store of an earlier release remains.
+//! 1. Each epoch has one record.
 //! 2. A Paxos vote is on disk before it is sent, and a node that lost its disk never falls behind a vote it has sent.
 //! 3. A phase of a change ends only when every present member has reached it and has no earlier request in flight.
 //! 4. When reads move to the new owners, those that are present have every write that a present owner acknowledged before
@@ -28,7 +27,6 @@ use crate::data::mutation::Mutation;
 use crate::node::control::ControlState;
 use crate::node::replica::stores_operation;
 use crate::node::replica::sync::snapshot::context_after_start;
-use crate::ring::capability::Capability;
 use crate::ring::record::{Phase, Record};
 use crate::ring::view::View;
 use crate::sim::exemption::Exemption;
@@ -38,10 +36,10 @@ use crate::wire::control::{Ballot, ControlBody, ControlMessage, Vote};
 use crate::wire::message::{Answer, Body, PeerMessage, Role};
 
 /// Checks a cluster record that a node has stored (rules 1, 3, 4 and 7 of this module): it agrees with the other nodes'
-/// record of that epoch, and no upgrade or phase of a layout change ended too early.
+/// record of that epoch, and no phase of a layout change ended too early.
 pub(crate) fn record(world: &World, record: &Record) -> Result<(), String> {
     let Some(moves) = &world.moves else { return Ok(()) };
-    // No vote chooses a provisional record, but it may differ from the first one only in its version and salt.
+    // No vote chooses a provisional record, but it may differ from the first one only in its standing and salt.
     if record.epoch == 0 {
         let mut record = record.clone();
         record.revoke_provisional();
@@ -55,14 +53,7 @@ pub(crate) fn record(world: &World, record: &Record) -> Result<(), String> {
             Err(format!("one epoch has {record:?} and {:?}", known.record))
         };
     }
-    if record.has(Capability::Record) && !moves.old_release.is_empty() {
-        return Err(format!("the upgrade was finalized while {:?} run the first release", moves.old_release));
-    }
     let before = moves.latest();
-    let has_old_store = world.members().into_iter().any(|node| moves.unmarked.contains(&world.nodes[node].store));
-    if record.version > before.record.version && before.record.epoch == 0 && has_old_store && !moves.may_finalize {
-        return Err("an upgraded cluster has finalized itself".to_owned());
-    }
     if record.settled != before.record.epoch || record.settled == 0 {
         return Ok(());
     }
@@ -353,9 +344,6 @@ pub(crate) fn sent(world: &World, (at, epoch): (usize, u64), message: &PeerMessa
 pub(crate) fn ended(world: &World) -> Result<(), String> {
     let Some(moves) = &world.moves else { return Ok(()) };
     let latest = moves.latest();
-    if moves.needs_finalization() {
-        return Err(format!("the cluster stays at version {}", latest.record.version));
-    }
     if !latest.record.is_stable() || !latest.record.evicted.is_empty() || !latest.record.attendance.absent.is_empty() {
         let progress =
             |node: usize| (node, world.nodes[node].shards().map(|shard| shard.progress()).collect::<Vec<_>>());

@@ -31,8 +31,7 @@ use crate::data::row::Row;
 use crate::data::sorted::{self, Position, Range, Scored, Selection, SortedOp};
 use crate::data::types::Type;
 use crate::node::coordinator::plan;
-use crate::node::replica::ordered::{legacy, score_index};
-use crate::ring::capability::Capability;
+use crate::node::replica::ordered::score_index;
 use crate::sim::exemption::Exemption;
 use crate::storage::{Space, Storage};
 use crate::wire::carriers::op::Decoded;
@@ -298,11 +297,6 @@ fn may_show_sketch(look: &Look, key: &Key, seen: &Sketch) -> Result<(), String> 
 }
 
 fn indexes(world: &World) -> Result<(), String> {
-    let is_finalized = world.placement().has(Capability::ShortIndexes);
-    let implied_by = |prefix: &[u8], object: &Object| {
-        let entries = score_index::implied_by(prefix, object);
-        if is_finalized { entries } else { legacy::earlier_forms(prefix, entries) }
-    };
     for (at, node) in world.nodes.iter().enumerate() {
         let mut objects: BTreeMap<Vec<u8>, Object> = BTreeMap::new();
         for (key, value) in (0..world.plan.partitions).flat_map(|number| super::rows(world, at, Partition(number))) {
@@ -313,12 +307,10 @@ fn indexes(world: &World) -> Result<(), String> {
             }
         }
         let implied: BTreeMap<Vec<u8>, Vec<u8>> =
-            objects.iter().flat_map(|(prefix, object)| implied_by(prefix, object)).collect_tree();
+            objects.iter().flat_map(|(prefix, object)| score_index::implied_by(prefix, object)).collect_tree();
         let mut stored: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
         let scanned = node.disk.scan(Space::Meta, &[score_index::TAG], &[score_index::TAG + 1], &mut |key, value| {
-            let wanted = implied.get(key).map(Vec::as_slice);
-            let value = if is_finalized && legacy::is_earlier_form(key, value, wanted) { wanted } else { Some(value) };
-            stored.extend(value.map(|value| (key.to_vec(), value.to_vec())));
+            stored.insert(key.to_vec(), value.to_vec());
             true
         });
         scanned.map_err(|error| error.to_string())?;

@@ -16,9 +16,8 @@ use crate::node::backup::{Coverage, HintLease, Inventory, LEASE_US, co_owner_bat
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::last_stop::StopMark;
 use crate::node::serial::inspect_vote;
-use crate::ring::capability::Capability;
 use crate::ring::layout::Layout;
-use crate::ring::record::{RECORD_VERSION, Record};
+use crate::ring::record::Record;
 use crate::ring::view::View;
 use crate::sim::check::backups::{self, RestoreChecker};
 use crate::sim::check::serial::is_restored_whole;
@@ -74,7 +73,7 @@ impl World {
     pub(crate) fn run_with_restore(&mut self, seed: u64) -> Option<RestoreChecker> {
         let mut random = Random::new(seed).fork("backup");
         // In half of the runs, the layout stays as it is until the restore.
-        if !self.placement().has(Capability::BackupsInChanges) || random.fork("changes").chance(500_000) {
+        if random.fork("changes").chance(500_000) {
             self.queue.retain(|_, event| !matches!(event, Event::Operate));
         }
         self.run_until(random.between(self.plan.hurt_us / 10, self.plan.hurt_us / 2));
@@ -163,12 +162,7 @@ impl World {
         // The checkers know the records by their epochs, so the restored cluster continues the numbers.
         let epoch = if self.moves.is_some() { self.placement().epoch() } else { 0 };
         let old = Record { epoch, ..Record::first(backup.layout.clone()) };
-        let mut record = restored_record(
-            "backup",
-            "restore",
-            (old.epoch, self.placement().version().max(RECORD_VERSION)),
-            &old.layout,
-        );
+        let mut record = restored_record("backup", "restore", (old.epoch, self.placement().version()), &old.layout);
         // A restore keeps the policies, and the operator repeats any later ones before the clients return.
         record.policies.extend(self.moves.iter().flat_map(|moves| moves.latest().record.policies.iter().cloned()));
         if self.planted == InjectedBug::RestoreKeepsOrigin {
@@ -277,7 +271,7 @@ impl World {
     /// In a run with layout changes, makes `record` the latest one and lets the operator begin.
     fn install_restored_record(&mut self, record: Record) {
         let Some(moves) = &mut self.moves else { return };
-        (moves.configured, moves.old_release) = (BTreeSet::new(), BTreeSet::new());
+        moves.configured = BTreeSet::new();
         moves.reached = (0..self.nodes.len()).map(|at| (at, record.epoch)).collect_tree();
         moves.epochs.insert(record.epoch, Decided { view: View::of_record(&record), record, at_us: self.now_us });
         let view = &moves.latest().view;

@@ -9,12 +9,11 @@ use super::World;
 use super::events::Event;
 use super::operator::LARGE;
 use crate::data::collect::CollectTree;
-use crate::data::id::{Dot, NodeId, Partition, StoreId, hash64};
+use crate::data::id::{Dot, NodeId, Partition, hash64};
 use crate::node::control::{Control, ControlOutbox, ControlState, TICK_US};
 use crate::node::event::{Event as Input, News};
 use crate::node::handover::Progress;
 use crate::node::injected_bugs::InjectedBug;
-use crate::ring::capability::Capability;
 use crate::ring::record::{Command, Record};
 use crate::ring::view::View;
 use crate::sim::Layouts;
@@ -33,8 +32,6 @@ pub(crate) struct Moves {
     pub votes: BTreeMap<usize, (u64, Vote, u64)>,
     /// The highest epoch (revision of the cluster record) that each node has ever stored.
     pub reached: BTreeMap<usize, u64>,
-    /// The nodes that still run the first release, which cannot take part in layout changes.
-    pub old_release: BTreeSet<usize>,
     /// The nodes whose configuration file lists the first layout, which they use if they start with an empty disk.
     /// Other nodes then fetch the latest cluster record.
     pub configured: BTreeSet<usize>,
@@ -45,12 +42,6 @@ pub(crate) struct Moves {
     pub hints_sent: BTreeSet<(usize, Partition, Dot)>,
     /// The process and the command of each node that has accepted an operator's command, and has not answered it.
     pub commands: BTreeMap<usize, (u64, Command)>,
-    /// The stores that have no founder mark. An upgraded cluster starts with such stores, and a new one without.
-    pub unmarked: BTreeSet<StoreId>,
-    /// True if the cluster is new, or the operator has asked to finalize it.
-    pub may_finalize: bool,
-    /// The version of the provisional record under which a node has served, even if it has since revoked that record.
-    pub provisional_version: Option<u16>,
     /// Set in the runs in which several members are lost at once.
     pub disasters: Option<Random>,
     /// What the operator does. With a fixed layout, the control planes only count downtimes and fence members.
@@ -72,11 +63,6 @@ impl Moves {
         self.epochs.values().next_back().expect("epoch 0 is always there")
     }
 
-    /// Returns true if the cluster may hold keys that its version refuses, because emptied nodes have served as a new cluster.
-    pub(crate) fn needs_finalization(&self) -> bool {
-        self.provisional_version.is_some_and(|version| self.latest().record.version < version)
-    }
-
     /// Returns the view of a record that a node has stored. In epoch 0, only some nodes may have a provisional record.
     fn view_of(&self, record: &Record) -> View {
         let known = &self.epochs[&record.epoch];
@@ -93,15 +79,10 @@ impl World {
     /// Loads the cluster record of a node that is starting, and starts its control plane (which agrees on layout
     /// changes).
     pub(super) fn start_control(&mut self, at: usize) {
-        if let Some(moves) = &mut self.moves
-            && (self.now_us == 0 && !moves.may_finalize || moves.old_release.contains(&at))
-        {
-            moves.unmarked.insert(self.nodes[at].store);
-        }
-        let Some(moves) = self.moves.as_mut().filter(|moves| !moves.old_release.contains(&at)) else { return };
+        let Some(moves) = self.moves.as_mut() else { return };
         let node = &mut self.nodes[at];
         let is_configured = moves.configured.contains(&at);
-        // The members of a cluster that was finalized before the run have its record and their votes.
+        // The members of a cluster that was founded before the run have its record and their votes.
         let is_established = is_configured && self.now_us == 0 && self.base.epoch() > 0;
         let known = if is_configured && !is_established { &moves.epochs[&0] } else { moves.latest() };
         let stored = ControlState::load(&node.disk).expect("a node starts on a disk that works");
@@ -119,12 +100,12 @@ impl World {
             *reached = state.record.epoch.max(*reached);
         }
         // One member of a new cluster is often late.
-        if self.now_us == 0 && moves.may_finalize && moves.deaf_until_us.is_empty() && moves.random.chance(250_000) {
+        if self.now_us == 0 && self.base.epoch() == 0 && moves.deaf_until_us.is_empty() && moves.random.chance(250_000)
+        {
             let until_us = moves.random.between(1_000_000, 5_000_000);
             moves.deaf_until_us.insert(at, (until_us, 0));
         }
         node.placement = moves.view_of(&state.record);
-        let has_mark = !moves.unmarked.contains(&node.store);
         // As on a real host, an empty node waits for the record, on which policies and stored replies depend. The runs
         // without levels and circles also test that such a node may serve, unless it is a founder or a sole member.
         let is_sole = state.record.has_sole_member(node.id);
@@ -134,7 +115,6 @@ impl World {
             Control::new(node.id, state, moves.random.draw(), self.planted)
                 .with_store(node.store)
                 .with_horizon(self.plan.horizon_us)
-                .with_founder_mark(has_mark)
                 .with_empty_store(waits)
                 .with_listening(false),
         );
@@ -149,12 +129,8 @@ impl World {
         let progress = Progress::of_node(epoch, node.lanes.iter().map(|lane| lane.progress.clone()));
         let finished = progress.is_done.then_some(epoch);
         let process = node.process;
-        let meets_old_release = self.moves.iter().flat_map(|moves| &moves.old_release).any(|old| node.up[*old]);
         self.after(TICK_US, Event::ControlTick { node: at, process });
         self.with_control(at, |control, now_us, out| {
-            if meets_old_release {
-                control.stop_founding(out);
-            }
             control.observe(progress);
             control.tick(now_us, up, finished, out);
         });
@@ -173,24 +149,12 @@ impl World {
         if let Some(moves) = self.moves.as_mut().filter(|_| out.outcome.is_some()) {
             moves.commands.remove(&at);
         }
-        if let Some(moves) = self.moves.as_mut().filter(|_| out.must_delete_founder_mark) {
-            moves.unmarked.insert(node.store);
-        }
         if out.superseded_by.is_some() {
             self.count("sim_sole_members_superseded", 1);
             return self.replace_retired(at);
         }
-        // A wiped sole member that hears no peer founds a second cluster. The checkers follow one cluster, so they can take the
-        // second for the first only if both have one version. Otherwise the operator rejoins the node before it serves.
-        let has_founded_alone = node.placement.epoch() == 0 && state.may_vote && state.record.has_sole_member(node.id);
-        let first = self.moves.as_ref().and_then(|moves| moves.epochs.get(&1)).filter(|_| state.record.epoch == 1);
-        if has_founded_alone && first.is_some_and(|first| first.record.version < state.record.version) {
-            self.count("sim_second_clusters", 1);
-            return self.replace_retired(at);
-        }
         if out.must_store {
-            let is_vote =
-                (state.record.epoch, state.record.version) == (node.placement.epoch(), node.placement.version());
+            let is_vote = is_view_of(&node.placement, &state.record);
             let (batch, sync) = (state.batch(&node.disk), !is_vote || self.planted != InjectedBug::VotesNotSynced);
             if let Err(error) = node.disk.commit(&batch, sync) {
                 return self.fail(at, &error);
@@ -232,11 +196,7 @@ impl World {
         let Some(moves) = self.moves.as_mut().filter(|_| self.violation.is_none()) else { return };
         let reached = moves.reached.entry(at).or_default();
         *reached = record.epoch.max(*reached);
-        if record.is_provisional() {
-            moves.provisional_version = Some(record.version);
-        }
         let is_new = !moves.epochs.contains_key(&record.epoch);
-        let old_version = moves.latest().record.version;
         let is_recovery = record.epoch > moves.latest().record.epoch + 1;
         let latest = &moves.latest().record;
         let is_setting = record.change.is_some()
@@ -249,14 +209,12 @@ impl World {
         let ends_without = latest.change.is_some() && record.change.is_none() && !record.attendance.absent.is_empty();
         let decided = || Decided { record: record.clone(), view: View::of_record(record), at_us: self.now_us };
         moves.epochs.entry(record.epoch).or_insert_with(decided);
-        // A new cluster has served nothing so far, so the checkers require the latest guarantees from the start.
-        if record.is_provisional() && moves.unmarked.is_empty() && !moves.epochs[&0].record.is_provisional() {
+        if record.is_provisional() && !moves.latest().record.is_founded() {
             moves.epochs.insert(0, Decided { at_us: 0, ..decided() });
             *self.coverage.entry("sim_majority_foundings".into()).or_default() += 1;
         }
         let view = moves.view_of(record);
         if is_new {
-            self.count(&format!("sim_finalized_from_{old_version}"), (record.version != old_version).into());
             self.count("sim_recoveries", is_recovery.into());
             self.count("sim_absent_members_returned", returns);
             self.count("sim_changes_beside_absent_members", ends_without.into());
@@ -274,7 +232,7 @@ impl World {
             }
         }
         let before = std::mem::replace(&mut self.nodes[at].placement, view);
-        if (before.epoch(), before.version()) != (record.epoch, record.version) {
+        if !is_view_of(&before, record) {
             self.trace.line(|| format!("{:>10} {at} installs epoch {}", self.now_us, record.epoch));
             self.push_input(at, Input::News(News::View(self.view_of(at))));
         }
@@ -377,31 +335,29 @@ impl World {
 }
 
 impl Moves {
-    pub(super) fn new(first: Record, mut random: Random) -> Self {
+    pub(super) fn new(first: Record, random: Random) -> Self {
         let configured: BTreeSet<usize> = (0..first.layout.members.len()).collect_tree();
-        let is_old = !first.has(Capability::Record);
         let decided = |record: Record| (record.epoch, Decided { view: View::of_record(&record), record, at_us: 0 });
-        let old_release: BTreeSet<usize> =
-            configured.iter().copied().filter(|_| is_old && random.chance(200_000)).collect_tree();
         let mut history = random.fork("history");
         Self {
             commands: BTreeMap::new(),
-            unmarked: BTreeSet::new(),
-            may_finalize: is_old && old_release.is_empty() && history.chance(500_000),
-            provisional_version: None,
             disasters: history.chance(250_000).then_some(history),
             epochs: BTreeMap::from([Record::first(first.layout.clone()), first].map(decided)),
             layouts: Layouts::Changing,
             gone: BTreeSet::new(),
             votes: BTreeMap::new(),
             reached: BTreeMap::new(),
-            old_release,
             configured,
             hints_sent: BTreeSet::new(),
             deaf_until_us: BTreeMap::new(),
             random,
         }
     }
+}
+
+/// Returns true if the shards that have `view` need no news of `record`.
+fn is_view_of(view: &View, record: &Record) -> bool {
+    (view.epoch(), view.is_founded()) == (record.epoch, record.is_founded())
 }
 
 fn describe(record: &Record) -> String {

@@ -56,11 +56,10 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::last_stop::StopMark;
 use crate::node::scheduler::Budget;
 use crate::node::shortcuts::Shortcuts;
-use crate::ring::capability::Capability;
 use crate::ring::circle::Fallbacks;
 use crate::ring::lanes::LaneMap;
 use crate::ring::layout::{Layout, Member};
-use crate::ring::record::{FIRST_VERSION, LATEST_VERSION, OUTCOMES_VERSION, RECORD_VERSION, Record};
+use crate::ring::record::Record;
 use crate::ring::view::View;
 use crate::sim::plan::exact::WHOLE;
 use crate::storage::Storage;
@@ -230,7 +229,7 @@ impl World {
         let first = if has_moves { operator::first_layout(&plan, &mut random.fork("first")) } else { layout(&plan) };
         let first = first_record(first, &plan, has_moves, &mut random.fork("version"));
         let base = View::of_record(&first);
-        let may_fence = first.has(Capability::RecordedFences) && plan.has_fenceable_absence();
+        let may_fence = plan.has_fenceable_absence();
         let mut moves = (has_moves || may_fence).then(|| Moves::new(first, random.fork("moves")));
         moves
             .iter_mut()
@@ -641,35 +640,17 @@ impl World {
     }
 }
 
-/// Returns the cluster record with which a run starts. Most runs with a fixed layout use the latest cluster version. If
-/// the layout changes, the run starts at any version, and the operator finalizes the upgrade.
+/// Returns the cluster record with which a run starts. Some of the runs that change their layout begin with a new cluster.
 fn first_record(layout: Layout, plan: &Plan, has_moves: bool, random: &mut Random) -> Record {
-    let needs_record = plan.kinds.iter().any(|kind| super::typed_load::KINDS.contains(kind));
-    let version = match has_moves {
-        // Only the first version can also be that of a new cluster.
-        true if random.chance(400_000) => FIRST_VERSION,
-        true => *random.pick(&Vec::from_iter(RECORD_VERSION..=LATEST_VERSION)),
-        false
-            if random.chance(650_000)
-                || plan.kinds.iter().any(super::redis::is_redis)
-                || level_load::has_levels(plan) =>
-        {
-            LATEST_VERSION
-        }
-        false if random.chance(400_000) => OUTCOMES_VERSION,
-        false if needs_record => RECORD_VERSION,
-        false => FIRST_VERSION,
-    };
-    let policies = level_load::policies(plan).filter(|_| !has_moves).collect_tree();
-    let has_circles = !has_moves && version == LATEST_VERSION && random.fork("circles").chance(500_000);
-    let fallbacks = if has_circles { Fallbacks::Circle } else { Fallbacks::All };
+    let unfounded = Record::first(layout);
+    if has_moves {
+        return if random.chance(250_000) { unfounded } else { unfounded.successor() };
+    }
     Record {
-        version,
-        policies,
-        levels: if has_moves { Default::default() } else { super::policy_load::policies(plan) },
-        fallbacks,
-        epoch: u64::from(Capability::Record.is_in(version)),
-        ..Record::first(layout)
+        policies: level_load::policies(plan).collect_tree(),
+        levels: super::policy_load::policies(plan),
+        fallbacks: if random.fork("circles").chance(500_000) { Fallbacks::Circle } else { Fallbacks::All },
+        ..unfounded.successor()
     }
 }
 

@@ -7,11 +7,10 @@ use crate::data::choices::Choices;
 use crate::data::collect::CollectTree;
 use crate::data::id::{Namespace, NodeId};
 use crate::node::control::ControlState;
-use crate::ring::capability::Capability;
 use crate::ring::circle::Fallbacks;
 use crate::ring::layout::Layout;
 use crate::ring::policy::Policy;
-use crate::ring::record::{Command, LATEST_VERSION, Record, Transition};
+use crate::ring::record::{Command, Record, Transition};
 use crate::sim::Layouts;
 use crate::sim::exemption::Exemption;
 use crate::sim::level_load;
@@ -83,15 +82,9 @@ impl World {
         }
         let Some(moves) = self.moves.as_mut() else { return };
         let mut random = Random::new(moves.random.draw());
-        let (record, old) = (moves.latest().record.clone(), moves.old_release.first().copied());
+        let record = moves.latest().record.clone();
         let has_finished = moves.layouts == Layouts::ChangingOnce && record.layout.version > 1;
         self.after(random.between(20_000, 600_000), Event::Operate);
-        if let Some(old) = old.filter(|_| random.chance(700_000)) {
-            if let Some(moves) = &mut self.moves {
-                moves.old_release.remove(&old);
-            }
-            return self.kill(old, false, 10_000);
-        }
         if self.operate_on_disaster() {
             return;
         }
@@ -114,9 +107,6 @@ impl World {
             let Some(command) = self.choose_command(&record, &mut random) else { continue };
             // The command line talks to a node that has the latest record that it can find.
             if self.nodes[at].placement.epoch() >= record.settled {
-                if let Some(moves) = &mut self.moves {
-                    moves.may_finalize |= command == Command::Finalize;
-                }
                 self.command(at, command);
             }
         }
@@ -134,19 +124,6 @@ impl World {
         }
     }
 
-    /// Takes the next step of the upgrade, if the healed cluster refuses keys that it has accepted. Its error asks the operator
-    /// to do so, and the final reads then require those keys.
-    pub(crate) fn finish_upgrade(&mut self) {
-        let members = self.members();
-        let Some(moves) = self.moves.as_mut().filter(|moves| moves.needs_finalization()) else { return };
-        if let Some(old) = moves.old_release.pop_first() {
-            return self.kill(old, false, 10_000);
-        }
-        moves.may_finalize = true;
-        self.count("sim_finalizations_after_founding", 1);
-        self.command(members[(self.now_us / 500_000) as usize % members.len()], Command::Finalize);
-    }
-
     fn seeks_absences(&self) -> bool {
         self.moves.as_ref().is_some_and(|moves| moves.layouts == Layouts::BesideAbsences)
     }
@@ -157,7 +134,7 @@ impl World {
         let is_whole = self.nodes.iter().all(|node| node.is_running()) && record.attendance.absent.is_empty();
         let is_due = self.seeks_absences() && record.layout.replicas >= 3 || random.chance(ABSENCES_PPM);
         let is_cut_already = self.cut.iter().flatten().any(|until_us| *until_us > self.now_us);
-        if !record.has(Capability::Absences) || !is_whole || is_cut_already || !is_due {
+        if record.epoch == 0 || !is_whole || is_cut_already || !is_due {
             return;
         }
         let (members, for_us) = (self.members(), random.between(4_000_000, 14_000_000));
@@ -177,7 +154,7 @@ impl World {
 
     /// Sometimes stops a member of a large cluster and evicts it, after which it never returns.
     fn lose_machine(&mut self, record: &Record, random: &mut Random) {
-        if self.plan.nodes < LARGE || !record.has(Capability::Record) || !record.is_stable() || random.chance(500_000) {
+        if self.plan.nodes < LARGE || record.epoch == 0 || !record.is_stable() || random.chance(500_000) {
             return;
         }
         let members = self.members();
@@ -207,11 +184,7 @@ impl World {
         // Beside absences, most changes must get to their end.
         let disturbs = !self.seeks_absences() || random.fork("patience").chance(150_000);
         let stopped = self.members().into_iter().find(|node| !self.nodes[*node].is_running() && disturbs);
-        let needs_upgrade =
-            !record.has(Capability::Record) || level_load::has_levels(&self.plan) || self.seeks_absences();
-        if record.version < LATEST_VERSION && (needs_upgrade || random.chance(150_000)) {
-            Some(Command::Finalize)
-        } else if let Some(policy) = level_load::policies(&self.plan).find(|policy| !record.policies.contains(policy)) {
+        if let Some(policy) = level_load::policies(&self.plan).find(|policy| !record.policies.contains(policy)) {
             Some(Command::AddPolicy(policy))
         } else if let Some(stopped) = stopped.filter(|_| random.chance(150_000) && self.may_lose_votes()) {
             Some(Command::Evict { node: self.nodes[stopped].id, accept_data_loss: random.chance(300_000) })
@@ -219,8 +192,7 @@ impl World {
             Some(new_setting(record, &mut random.fork("setting")))
         } else if record.change.is_some() {
             (random.chance(80_000) && disturbs).then(|| Command::Abort { version: record.target().version })
-        } else if record.version == LATEST_VERSION
-            && record.layout.members.len() > 2 * usize::from(record.layout.replicas)
+        } else if record.layout.members.len() > 2 * usize::from(record.layout.replicas)
             && random.fork("circles").chance(if record.fallbacks.is_all() { 500_000 } else { 150_000 })
         {
             Some(Command::SetFallbacks(if record.fallbacks.is_all() { Fallbacks::Circle } else { Fallbacks::All }))
@@ -241,7 +213,7 @@ impl World {
 
     /// Returns the command with which the command line would start the change to `layout`.
     fn plan_change(&self, record: &Record, mut layout: Layout, random: &mut Random) -> Command {
-        if !record.has(Capability::Absences) || random.chance(100_000) {
+        if random.chance(100_000) {
             return Command::Apply(layout);
         }
         let node = |id| &self.nodes[self.number_of(id).expect("a member is a node")];

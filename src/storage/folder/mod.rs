@@ -41,39 +41,13 @@ use thiserror::Error;
 use super::wipe::WIPE;
 use crate::data::collect::CollectTree;
 use crate::data::id::{Incarnation, hash64};
-use crate::ring::record::{
-    OUTCOMES_VERSION, PROVENANCE_VERSION, RECORD_VERSION, SNAPSHOTS_VERSION, WHOLE_EFFECTS_VERSION,
-};
 pub(crate) use restore::RestoreFolder;
 
-/// The on-disk format of a new data directory, which the first release reads too.
-pub const FORMAT: u64 = 6;
-/// The format of a directory whose cluster has finalized version 6. Its cluster record, not the configured layout,
-/// determines which keys it holds, so the first release must refuse it.
-pub(crate) const FORMAT_WITH_RECORD: u64 = 7;
-/// The format of a directory whose cluster has finalized version 7. Its partition checkpoints encode causal contexts as
-/// intervals, and it may hold a partly installed snapshot.
-pub(crate) const FORMAT_WITH_INTERVALS: u64 = 8;
-/// The format of a directory whose cluster has finalized version 8. Its stored replies identify their commands.
-const FORMAT_WITH_OUTCOMES: u64 = 9;
-/// The first format of cluster version 9, whose entries have a provenance. A start raises it to the next one.
-pub(crate) const FORMAT_WITH_PROVENANCE: u64 = 10;
-/// The format of a directory whose cluster has finalized version 9. Its log has records that hold several entries.
-const FORMAT_WITH_LOG_RECORDS: u64 = 11;
-/// The format of a directory whose cluster has finalized version 10. Its counters may mark an increment as superseded.
-pub(crate) const LATEST_FORMAT: u64 = 12;
-
-/// Returns the format of a data directory whose cluster runs at this version.
-pub(crate) fn format_at(cluster_version: u16) -> u64 {
-    match cluster_version {
-        ..RECORD_VERSION => FORMAT,
-        RECORD_VERSION => FORMAT_WITH_RECORD,
-        SNAPSHOTS_VERSION => FORMAT_WITH_INTERVALS,
-        OUTCOMES_VERSION => FORMAT_WITH_OUTCOMES,
-        PROVENANCE_VERSION => FORMAT_WITH_LOG_RECORDS,
-        WHOLE_EFFECTS_VERSION.. => LATEST_FORMAT,
-    }
-}
+/// The format that this program writes.
+pub const FORMAT: u64 = 13;
+pub(crate) const LATEST_FORMAT: u64 = FORMAT;
+/// The oldest format that this program opens. `node::migrate` converts the stores of earlier formats.
+pub const OLDEST_FORMAT: u64 = 6;
 
 pub(super) const MARKER: &str = "tidewater.toml";
 pub(super) const MARKER_NEW: &str = "tidewater.toml.new";
@@ -165,8 +139,8 @@ pub enum FolderError {
     WrongCluster { path: PathBuf, found: String, expected: String },
 
     #[error(
-        "data directory {} has format {found}, but this program reads only format {FORMAT} to format \
-         {LATEST_FORMAT}; start it with the version that wrote it",
+        "data directory {} has format {found}, but this program reads only format {OLDEST_FORMAT} to \
+         format {FORMAT}; start it with the version that wrote it",
         path.display()
     )]
     UnknownFormat { path: PathBuf, found: u64 },
@@ -254,14 +228,18 @@ impl DataFolder {
         &self.marker.placement
     }
 
-    /// Durably raises the directory's format number to the one that `cluster_version` needs. Call it before storing a
-    /// cluster record of that version.
-    pub(crate) fn raise_format(&self, cluster_version: u16) -> Result<(), FolderError> {
-        let format = format_at(cluster_version);
-        if self.marker.format >= format {
+    /// Returns true if the directory had the format of an earlier release when it was opened.
+    pub(crate) fn has_earlier_format(&self) -> bool {
+        self.marker.format < FORMAT
+    }
+
+    /// Durably raises the directory's format number, so that earlier releases refuse it. Call it before storing anything
+    /// that they cannot read.
+    pub(crate) fn raise_format(&self) -> Result<(), FolderError> {
+        if !self.has_earlier_format() {
             return Ok(());
         }
-        let marker = Marker { format, ..self.marker.clone() };
+        let marker = Marker { format: FORMAT, ..self.marker.clone() };
         write_marker(&self.path, &self.node_name, &self.cluster_name, &marker)
     }
 
@@ -479,7 +457,7 @@ pub(super) fn read_marker(folder: &Path, node_name: &str, cluster_name: &str) ->
     };
     // Check the format first, because an unknown format may have different fields.
     let format = number("format")?;
-    if !(FORMAT..=LATEST_FORMAT).contains(&format) {
+    if !(OLDEST_FORMAT..=FORMAT).contains(&format) {
         return Err(FolderError::UnknownFormat { path: folder.to_owned(), found: format });
     }
     let placement = found.lines().filter(|line| line.starts_with("layout.")).flat_map(|line| [line, "\n"]).collect();

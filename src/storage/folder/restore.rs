@@ -10,7 +10,7 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use super::{
-    FolderError, MARKER, Marker, STORE, check_name, create, failed, format_at, refuse_foreign, remove_if_there,
+    FORMAT, FolderError, MARKER, Marker, STORE, check_name, create, failed, refuse_foreign, remove_if_there,
     sync_folder, take_lock, write_marker,
 };
 use crate::data::collect::CollectTree;
@@ -59,12 +59,12 @@ impl RestoreFolder {
     }
 
     /// Completes the restore. The directory then looks as if the node had run before and not shut down cleanly. The
-    /// store's files must be fsynced and closed. `version` is the cluster version in the restored cluster record.
-    pub(crate) fn finish(self, node_name: &str, cluster_name: &str, version: u16) -> Result<(), FolderError> {
+    /// store must be migrated, and its files fsynced and closed.
+    pub(crate) fn finish(self, node_name: &str, cluster_name: &str) -> Result<(), FolderError> {
         check_name("node", node_name)?;
         check_name("cluster", cluster_name)?;
         sync_folder(&self.store_path())?;
-        let marker = Marker { format: format_at(version), starts: 1, placement: String::new() };
+        let marker = Marker { format: FORMAT, starts: 1, placement: String::new() };
         write_marker(&self.path, node_name, cluster_name, &marker)?;
         remove_if_there(&self.path.join(INCOMPLETE))
     }

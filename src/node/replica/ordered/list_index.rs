@@ -23,7 +23,6 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 use super::heads::Head;
-use super::legacy;
 use super::score_index::{LIST_ENTRIES, LIST_HEADER, STREAM, TAG, section_start};
 use crate::data::id::mix64;
 use crate::data::list::End;
@@ -35,12 +34,11 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::arena::Arena;
 use crate::node::replica::rules::Rulebook;
 use crate::node::replica::{Overlay, Replica, corrupt, decode, get_row};
-use crate::ring::capability::Capability;
 use crate::storage::{Extent, Space, StoreError};
 use crate::wire::codec;
 
-/// The first byte of an entry's value. A value with links starts with the codec's version instead.
-const UNLINKED: u8 = 0;
+/// The first byte of an entry's value.
+pub(in crate::node) const ENTRY_FORM: u8 = 0;
 /// The largest row that an entry copies. The entry then has 256 bytes, which the store's cache of sparse ranges still keeps.
 const COPY_BYTES_MAX: usize = 247;
 
@@ -114,18 +112,18 @@ pub(super) fn shareable(parts: &[&[u8]]) -> Bytes {
 
 fn entry_value(arena: &mut Arena, hash: u64, row: &[u8]) -> Bytes {
     let copy: &[u8] = if row.len() <= COPY_BYTES_MAX { row } else { &[] };
-    arena.concat(&[&[UNLINKED][..], &hash.to_be_bytes()[..], copy])
+    arena.concat(&[&[ENTRY_FORM][..], &hash.to_be_bytes()[..], copy])
 }
 
 /// Returns the hash of the element's dots in an entry's value.
 pub(super) fn hash_in(value: &[u8]) -> Result<u64, StoreError> {
-    let Some(rest) = value.strip_prefix(&[UNLINKED]) else { return legacy::hash_in_link(value) };
-    rest.first_chunk().map(|hash| u64::from_be_bytes(*hash)).ok_or_else(|| corrupt("a list's entry"))
+    let hash = value.strip_prefix(&[ENTRY_FORM]).and_then(|rest| rest.first_chunk());
+    hash.map(|hash| u64::from_be_bytes(*hash)).ok_or_else(|| corrupt("a list's entry"))
 }
 
 /// Returns the encoded row in an entry's value, if the entry has a copy.
 pub(super) fn row_in(value: &[u8]) -> Option<&[u8]> {
-    value.strip_prefix(&[UNLINKED])?.get(8..).filter(|row| !row.is_empty())
+    value.strip_prefix(&[ENTRY_FORM])?.get(8..).filter(|row| !row.is_empty())
 }
 
 impl Chain {
@@ -267,9 +265,6 @@ impl Replica {
         }
         self.index_consumers(overlay, (row_prefix, section), changed, &rules.known)?;
         chains.retain(|chain| chain.ends[0].is_some());
-        if !Capability::ShortIndexes.is_in(self.cluster_version) && *section == Section::LIST {
-            chains.iter().try_for_each(|chain| legacy::link(overlay, prefix, chain, changed))?;
-        }
         match self.arena.concat(&[&[TAG][..], prefix, &[LIST_HEADER][..]]) {
             header if chains.is_empty() => overlay.delete(Space::Meta, header),
             header => overlay.put(Space::Meta, header, self.arena.encode(&chains)),

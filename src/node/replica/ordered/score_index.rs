@@ -7,7 +7,6 @@
 //! ```text
 //! Meta key: 'z' | key prefix | section | ...                                           value
 //!   ASCENDING   generation u64 | score u64 | escaped member                            empty, or 1 if tentative
-//!   DESCENDING  see `legacy`
 //!   UNSORTED    member                                                                 empty
 //!   SKETCH      block u8 (marks the key as a HyperLogLog)                              empty
 //!   LIST_HEADER, LIST_ENTRIES and STREAM: see `list_index`
@@ -25,7 +24,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::heads::ListEnds;
-use super::{dot_index, legacy, list_index};
+use super::{dot_index, list_index};
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::collect::CollectTree;
 use crate::data::id::{Dot, Incarnation, Partition};
@@ -43,18 +42,16 @@ use crate::node::replica::garbage::{Omit, Skips};
 use crate::node::replica::keys::{tagged, upper_bound};
 use crate::node::replica::rules::Rules;
 use crate::node::replica::{Overlay, Replica, get_row};
-use crate::ring::capability::Capability;
 use crate::storage::{INDEX_TAG, Space, StoreError};
 
 /// The first byte of the index's keys in the metadata space.
 pub(crate) const TAG: u8 = INDEX_TAG;
 
 pub(super) const ASCENDING: u8 = 0;
-pub(super) const DESCENDING: u8 = 1;
 const UNSORTED: u8 = 2;
 const SKETCH: u8 = 3;
 pub(super) const LIST_HEADER: u8 = 4;
-pub(super) const LIST_ENTRIES: u8 = 5;
+pub(in crate::node) const LIST_ENTRIES: u8 = 5;
 pub(super) const STREAM: u8 = 6;
 pub(super) const WRITERS: u8 = 7;
 pub(super) const DOTS: u8 = 8;
@@ -80,8 +77,6 @@ pub(in crate::node::replica) struct ScoreIndex {
     pub(super) ends: ListEnds,
     /// The committed rows of the members and stream entries that the batch has changed, by storage key, where the write has read them.
     former_rows: BTreeMap<Bytes, Option<Row>>,
-    /// No descending entry of this lane precedes this key.
-    pub(super) cleaned_upto: Vec<u8>,
     /// The error that interrupted an update. The index is then incomplete, and must not answer reads.
     pub failure: Option<StoreError>,
 }
@@ -111,7 +106,7 @@ impl ScoreIndex {
     /// Drops the cached facts about `partitions`, whose index entries were replaced.
     pub fn forget(&mut self, partitions: &[Partition]) {
         self.in_use.retain(|partition, _| !partitions.contains(partition));
-        (self.ends, self.former_rows, self.cleaned_upto) = Default::default();
+        (self.ends, self.former_rows) = Default::default();
     }
 
     /// Marks the partition as having reserved fields if the row being written at `path` belongs to one, so
@@ -219,18 +214,22 @@ impl Replica {
         }
         rules.cover(overlay, prefix, &object.rows)?;
         let old = entries(prefix, field, &rules.committed().regrouped(object));
-        let is_legacy = !Capability::ShortIndexes.is_in(self.cluster_version);
-        let twin = |key: &[u8]| if is_legacy { legacy::descending(prefix, key) } else { None };
         let keeps_old = self.planted == InjectedBug::OldScoresIndexed;
         for key in old.keys().filter(|key| !new.contains_key(*key) && !keeps_old) {
-            twin(key).into_iter().chain([key.clone()]).for_each(|key| overlay.delete(Space::Meta, key));
+            overlay.delete(Space::Meta, key.clone());
         }
         // A partition that was discarded in this batch has lost its entries, although the store still has its rows.
         let was_discarded = overlay.deleted_ranges(Space::Rows).next().is_some();
         for (key, value) in new.into_iter().filter(|(key, value)| was_discarded || old.get(key) != Some(value)) {
             self.note_sorted_entry(prefix, &key);
-            twin(&key).into_iter().chain([key]).for_each(|key| overlay.put(Space::Meta, key, value));
+            overlay.put(Space::Meta, key, value);
         }
+        Ok(())
+    }
+}
+
+impl Replica {
+    pub(crate) fn delete_descending_entries(&mut self, _: &mut Overlay) -> Result<(), StoreError> {
         Ok(())
     }
 }
@@ -458,9 +457,7 @@ mod tests {
         let rows = Object::new([(Path::new(Component::Field, field.clone()), row)]);
         let keys: Vec<Vec<u8>> = entries(b"KEY", &field, &rows).into_keys().collect();
         let ascending = b"zKEY\x00\0\0\0\0\0\0\0\x05\xc0\0\0\0\0\0\0\0a\x00\xff\x00\x00";
-        let descending = b"zKEY\x01\0\0\0\0\0\0\0\x05\x3f\xff\xff\xff\xff\xff\xff\xff\x9e\xff\x00\xff\xff";
         assert_eq!(keys, [ascending.to_vec()]);
-        assert_eq!(legacy::descending(b"KEY", ascending), Some(descending.to_vec()));
     }
 
     #[test]
