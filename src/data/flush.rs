@@ -80,7 +80,7 @@ pub(crate) enum KeyPart {
 }
 
 /// Removes the entries that `cutoff` covers from one page of a key. The reply is an empty `Reply::MemberPage` with the
-/// cursor of the next page. The operation needs cluster version 9.
+/// cursor of the next page.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct FlushOp {
     pub cutoff: Cutoff,

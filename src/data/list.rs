@@ -85,9 +85,9 @@ pub(crate) enum ListOp {
     /// Writes the elements number `first`, `first + 1`, ... of an imported list, and returns `Reply::Bool(true)`. An
     /// element's ID depends only on its number, so these writes may be repeated and reordered.
     Import { first: u64, values: Vec<Bytes> },
-    /// Like `Remove`, but fails with `CollectionTooLarge` instead of searching a long list. Needs cluster version 8.
+    /// Like `Remove`, but fails with `CollectionTooLarge` instead of searching a long list.
     QuickRemove { count: i64, value: Bytes },
-    /// Like `RemoveIds`, for those of the elements that still have this value. Needs cluster version 8.
+    /// Like `RemoveIds`, for those of the elements that still have this value.
     RemoveEqual { ids: Vec<Bytes>, value: Bytes },
 }
 

@@ -19,7 +19,6 @@
 #![warn(missing_docs)]
 
 pub(crate) mod acl;
-mod aliases;
 pub(crate) mod choices;
 pub mod clock;
 mod closing;

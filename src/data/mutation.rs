@@ -73,7 +73,7 @@ pub struct Delta {
     /// The coordinator's HLC time when it built the delta.
     pub made: Hlc,
     /// The coordinator's assumption about the key's expiry. Set if the coordinator wrote without reading other
-    /// replicas, so that they can check the assumption. From cluster version 9, it can also carry the write's reply.
+    /// replicas, so that they can check the assumption. It can also carry the write's reply.
     pub basis: Option<Basis>,
     /// The mutations, in the order of their dots.
     pub mutations: Vec<Mutation>,

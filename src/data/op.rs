@@ -800,6 +800,3 @@ pub struct KeyLocation {
     /// The preference list, owners before fallback nodes, as `(ID, name, zone, is an owner, is up)`.
     pub nodes: Vec<(NodeId, String, String, bool, bool)>,
 }
-
-#[doc(hidden)]
-pub use KeyLocation as Whereabouts;

@@ -1,7 +1,7 @@
 //! An entry's *provenance*: when it was written, and by which operation. `lifetime` has the rules that use it.
 //!
-//! The released row types cannot gain fields, so a provenance is stored in values that no earlier release produces. Only
-//! this module knows those encodings. Entries from before cluster version 9, and serial writes, have no provenance.
+//! Stored row types cannot gain fields, so a provenance is stored in values that a row has no other use for. Only
+//! this module knows those encodings. Entries that a cluster below version 9 has stored, and serial writes, have no provenance.
 //!
 //! | In | Stored as |
 //! |---|---|
@@ -33,7 +33,7 @@ const DISTANCE_BITS: u32 = 63 - TIME_BITS;
 const DISTANCE_MAX: u64 = (1 << DISTANCE_BITS) - 1;
 
 /// The link that marks the copies of an increment in one TTL generation as superseded by a retry in another. The marked row
-/// still subtracts them from their tallies, but adds nothing itself. It needs cluster version 10.
+/// still subtracts them from their tallies, but adds nothing itself.
 pub(crate) const SUPERSEDED: Dot = Dot { incarnation: Incarnation(0), counter: u64::MAX };
 
 /// A 56-bit hash of an operation ID, which all attempts of the operation share. It is never 0.
@@ -63,8 +63,7 @@ impl Generation {
     }
 }
 
-/// A 48-bit name for one entry of an operation, which is the same in all attempts that replace the same entries. It needs
-/// cluster version 10.
+/// A 48-bit name for one entry of an operation, which is the same in all attempts that replace the same entries.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct EntryTag(u64);
 

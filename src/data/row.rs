@@ -30,9 +30,6 @@ use super::provenance;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize, Default)]
 pub struct Generation(pub u64);
 
-#[doc(hidden)]
-pub use Generation as Life;
-
 /// A last-writer-wins write of a string or a hash field.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Register {
@@ -73,9 +70,6 @@ pub struct AddTag {
     pub removes: Vec<Dot>,
 }
 
-#[doc(hidden)]
-pub use AddTag as Birth;
-
 /// One value of a multi-value register.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Sibling {
@@ -97,7 +91,7 @@ pub struct Tally {
     /// The sum of this writer's increments whose dot counters are above [`Tally::run`].
     pub total: Decimal,
     /// The dot counter of the last increment in the sum; any later mutations only retracted increments. A delete or
-    /// overwrite that covers this dot counter removes the whole sum. From cluster version 9 this field also holds the
+    /// overwrite that covers this dot counter removes the whole sum. This field also holds the
     /// time of that increment, so read it with [`Tally::last_increment`].
     pub added: u64,
 }
@@ -119,9 +113,6 @@ pub struct ResetBaseline {
     /// The writer's running total just after increment `upto`. Readers subtract it from the current total.
     pub total: Decimal,
 }
-
-#[doc(hidden)]
-pub use ResetBaseline as Floor;
 
 /// An increment that may have been sent before. Its row is keyed by operation ID, so all its attempts merge into one.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

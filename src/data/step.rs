@@ -1,4 +1,4 @@
-//! The requests that exist only as steps of a longer command. They need cluster version 9.
+//! The requests that exist only as steps of a longer command.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -19,8 +19,6 @@ use crate::wire::shard_message::Message;
 use crate::wire::status::KeyStatus;
 use crate::wire::trace::TracedTicket;
 
-pub use super::released::LaneInput;
-
 /// The most inputs that may wait for a lane. Control notifications are exempt.
 const QUEUE_MAX: usize = 64 << 10;
 
@@ -194,18 +192,26 @@ mod tests {
     #[tokio::test]
     async fn the_inbox_is_bounded_but_notifications_always_fit() {
         let (lane, mut inbox) = queue();
-        let send = |bytes| lane.try_send(LaneInput::Messages { from: NodeId(1), messages: Vec::new(), bytes }).is_ok();
+        let messages = |bytes| PeerMessages {
+            from: NodeId(1),
+            epoch: 1,
+            messages: Vec::new(),
+            traced: None,
+            bytes,
+            arrived_us: 0,
+        };
+        let send = |bytes| lane.offer(Arrival::Messages(messages(bytes))).is_ok();
         assert!(send(100) && send(20) && (2..QUEUE_MAX).all(|_| send(0)));
         assert!(!send(3), "it is full");
         assert_eq!(lane.waiting_bytes(), 120, "a refused input is not counted");
-        lane.tell(LaneInput::LinkDown(NodeId(2)));
-        lane.tell(LaneInput::LinkUp(NodeId(2)));
-        assert!(inbox.recv().await.is_some());
+        lane.notify(Arrival::News(News::LinkDown(NodeId(2))));
+        lane.notify(Arrival::News(News::LinkUp(NodeId(2))));
+        assert!(inbox.take().await.is_some());
         assert_eq!(lane.waiting_bytes(), 20);
-        assert!((1..QUEUE_MAX).all(|_| matches!(inbox.try_recv(), Ok(LaneInput::Messages { .. }))));
+        assert!((1..QUEUE_MAX).all(|_| matches!(inbox.try_take(), Ok(Arrival::Messages(_)))));
         assert_eq!(lane.waiting_bytes(), 0);
-        assert!(matches!(inbox.try_recv(), Ok(LaneInput::LinkDown(NodeId(2)))));
-        assert!(matches!(inbox.try_recv(), Ok(LaneInput::LinkUp(NodeId(2)))));
-        assert!(inbox.try_recv().is_err() && send(3), "there is room again");
+        assert!(matches!(inbox.try_take(), Ok(Arrival::News(News::LinkDown(NodeId(2))))));
+        assert!(matches!(inbox.try_take(), Ok(Arrival::News(News::LinkUp(NodeId(2))))));
+        assert!(inbox.try_take().is_err() && send(3), "there is room again");
     }
 }

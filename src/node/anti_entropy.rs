@@ -563,12 +563,6 @@ impl AntiEntropy {
     }
 }
 
-// Former names, kept so that existing programs still compile.
-#[doc(hidden)]
-pub use AntiEntropy as Exchange;
-#[doc(hidden)]
-pub use FullSync as Promise;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,24 +1,25 @@
-//! Runs a shard without a host or a network, for the microbenchmarks. This module is not a stable interface.
-//!
-//! Unlike the released adapter, it passes on every kind of message, and packs the log as a real lane does.
+//! Runs a shard without a host or a network, for benchmarks and tests. This module is not a stable interface.
 
 use bytes::Bytes;
 
-use super::effects::{Effects, Outgoing};
+use super::effects::{ClientReply, Effects, Outgoing};
 use super::event::{ClientRequest, Event, Received};
 use super::log_records::LogRecords;
 use super::replica::Overlay;
 use super::shard::Shard;
 use crate::data::clock::Now;
 use crate::data::id::NodeId;
-use crate::data::op::Request;
+use crate::data::op::{Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::storage::{Storage, StoreError};
 use crate::wire::codec::DecodeError;
+use crate::wire::message::PeerMessage;
 use crate::wire::peer_frame::{MessageBatch, PeerFrame};
 
 pub struct BareLane<S> {
-    shard: Shard,
-    store: S,
+    pub shard: Shard,
+    pub store: S,
+    /// True if no client sends its request to another node too.
+    pub are_requests_sole: bool,
     log: LogRecords,
     requests: u64,
 }
@@ -27,42 +28,77 @@ pub struct BareLane<S> {
 pub struct Frame {
     pub to: NodeId,
     from: NodeId,
-    version: u16,
     frame: PeerFrame,
 }
 
 /// The result of one batch.
 pub struct Output {
-    /// The number of client requests that have succeeded.
-    pub answered: usize,
+    replies: Vec<ClientReply>,
+    pub pages: Vec<Result<ScanPage, RequestError>>,
     pub frames: Vec<Frame>,
+    pub is_fsynced: bool,
+}
+
+impl Output {
+    /// Returns the responses to clients.
+    pub fn responses(&self) -> impl Iterator<Item = &Response> {
+        self.replies.iter().map(|reply| &reply.response)
+    }
 }
 
 impl Frame {
     pub fn encode(&self) -> Bytes {
-        self.frame.encode_for(self.version)
+        self.frame.encode()
     }
 
     /// Decodes a frame between the same two nodes.
     pub fn decode(&self, bytes: &Bytes) -> Result<Self, DecodeError> {
         Ok(Self { frame: PeerFrame::decode_shared(bytes, usize::MAX)?, ..*self })
     }
+
+    /// Returns the frame's reads, writes and their replies, each as a message of its own.
+    pub fn into_messages(self) -> Vec<PeerMessage> {
+        let messages = self.frame.into_batch().messages;
+        messages.iter().flat_map(|message| message.singles().into_iter().chain(message.data().cloned())).collect()
+    }
 }
 
 impl<S: Storage> BareLane<S> {
     pub fn new(shard: Shard, store: S) -> Self {
-        Self { shard, store, log: LogRecords::default(), requests: 0 }
+        Self { shard, store, are_requests_sole: true, log: LogRecords::default(), requests: 0 }
+    }
+
+    /// Returns the frame in which a peer sends `message` to this node.
+    pub fn frame_from(&self, from: NodeId, message: PeerMessage) -> Frame {
+        let batch = MessageBatch { epoch: self.shard.epoch(), messages: vec![message.into()], traced: Vec::new() };
+        Frame { to: self.shard.options().me, from, frame: batch.into() }
     }
 
     /// Handles the requests, the frames and the due timers in one batch, and commits it.
     pub fn run_batch(&mut self, now: Now, requests: Vec<Request>, frames: Vec<Frame>) -> Result<Output, StoreError> {
+        let (first, sole) = (self.requests + 1, self.are_requests_sole);
+        self.requests += requests.len() as u64;
+        let event = |(request, ticket)| Event::Request(ClientRequest { ticket, request, terms: None, sole });
+        self.run(now, requests.into_iter().zip(first..).map(event), frames)
+    }
+
+    /// Like [`Self::run_batch`], for a request for one page of keys.
+    pub fn run_scan(&mut self, now: Now, scan: ScanRequest) -> Result<Output, StoreError> {
+        self.requests += 1;
+        self.run(now, [Event::Scan { ticket: self.requests, scan }], Vec::new())
+    }
+
+    fn run(
+        &mut self,
+        now: Now,
+        events: impl IntoIterator<Item = Event>,
+        frames: Vec<Frame>,
+    ) -> Result<Output, StoreError> {
         let (shard, store) = (&mut self.shard, self.log.view(&self.store));
         let (mut overlay, mut out) = (Overlay::new(&store as &dyn Storage), Effects::new(shard.epoch()));
         shard.begin(now);
-        for request in requests {
-            self.requests += 1;
-            let request = ClientRequest { ticket: self.requests, request, terms: None, sole: true };
-            shard.handle_event(now, Event::Request(request), &mut overlay, &mut out)?;
+        for event in events {
+            shard.handle_event(now, event, &mut overlay, &mut out)?;
         }
         for Frame { from, frame, .. } in frames {
             let MessageBatch { epoch, messages, .. } = frame.into_batch();
@@ -75,11 +111,12 @@ impl<S: Storage> BareLane<S> {
         shard.end_batch(&mut overlay, &mut out);
         let batch = overlay.into_batch();
         let batch = self.log.pack(&self.store, batch, shard.packing())?;
-        if !batch.is_empty() || out.needs_sync() {
-            self.store.commit(&batch, out.needs_sync())?;
+        let is_fsynced = out.needs_sync();
+        if !batch.is_empty() || is_fsynced {
+            self.store.commit(&batch, is_fsynced)?;
         }
-        let answered = out.replies.iter().filter(|reply| reply.response.result.is_ok()).count();
-        Ok(Output { answered, frames: self.frames_of(out.sends) })
+        let pages = out.pages.into_iter().map(|(_, page)| page).collect();
+        Ok(Output { replies: out.replies, pages, frames: self.frames_of(out.sends), is_fsynced })
     }
 
     fn frames_of(&self, sends: Vec<Outgoing>) -> Vec<Frame> {
@@ -90,10 +127,7 @@ impl<S: Storage> BareLane<S> {
                 _ => batches.push((to, MessageBatch { epoch, messages: vec![message], traced: Vec::new() })),
             }
         }
-        let (from, version) = (self.shard.options().me, self.shard.view().version());
-        batches
-            .into_iter()
-            .map(|(to, batch)| Frame { to, from, version, frame: PeerFrame::of(batch, version) })
-            .collect()
+        let from = self.shard.options().me;
+        batches.into_iter().map(|(to, batch)| Frame { to, from, frame: batch.into() }).collect()
     }
 }

@@ -129,11 +129,7 @@ impl Clocks {
     }
 }
 
-// Former names, kept so that existing programs still compile.
-#[doc(hidden)]
-pub use decode as told;
-#[doc(hidden)]
-pub use encode as tell;
+pub(crate) use {decode as told, encode as tell};
 
 #[cfg(test)]
 mod tests {

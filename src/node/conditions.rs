@@ -96,14 +96,6 @@ impl ConditionCounts {
     }
 }
 
-// Former names, kept so that existing programs still compile.
-#[doc(hidden)]
-pub use ConditionCounts as Shared;
-#[doc(hidden)]
-pub use NodeCondition as Plight;
-#[doc(hidden)]
-pub use ShardConditions as Plights;
-
 #[cfg(test)]
 mod tests {
     use super::*;

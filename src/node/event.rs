@@ -79,8 +79,7 @@ pub(crate) struct ClientRequest {
 }
 
 /// Marks the ticket of a request that belongs to the same command as the ticket before it. A command keeps only its weakest
-/// receipt, so the response may have an empty one in place of a receipt that is no weaker. The released `Origin` has no
-/// field for this.
+/// receipt, so the response may have an empty one in place of a receipt that is no weaker.
 const SHARES_RECEIPT: RequestTicket = 1 << 59;
 
 /// Returns the ticket with this `number` for the request at `place` in a call. Other reads than `GET` may need their own receipt.

@@ -13,7 +13,6 @@ use super::feed_survey::Survey;
 use crate::data::failure::{Failure, Feature, Invalid};
 use crate::data::id::{Namespace, NodeId, Partition, hash64};
 use crate::data::op::{RequestError, ScanPage};
-use crate::ring::capability::Capability;
 use crate::ring::recovery::EPOCH_LEAP;
 use crate::ring::slot::slots_of;
 use crate::ring::view::View;
@@ -75,8 +74,6 @@ pub(crate) struct Call {
     cursor: Cursor,
     survey: Option<Survey>,
     is_surveyed: bool,
-    /// True if every member can read a compact cursor.
-    may_fold: bool,
     waiting: VecDeque<Task>,
     asked: Vec<Task>,
     rounds: u32,
@@ -92,9 +89,7 @@ pub(crate) struct Call {
 impl Call {
     pub fn new(query: &Query, view: &View) -> Result<Self, RequestError> {
         let (partitions, (shard, shards)) = (view.layout.partitions, query.shard);
-        if !view.has(Capability::Feed) {
-            return Err(Failure::NotFinalized(Feature::Feed).into());
-        } else if query.namespace.0 >= Namespace::COUNT {
+        if query.namespace.0 >= Namespace::COUNT {
             return Err(Failure::Invalid(Invalid::Namespace).into());
         } else if shard >= shards || shards > partitions {
             return Err(Failure::Invalid(Invalid::FeedShard).into());
@@ -109,18 +104,15 @@ impl Call {
         let is_foreign = std::mem::replace(&mut cursor.source, source) != source;
         let start_of = |shard: u16| (u32::from(shard) * u32::from(partitions) / u32::from(shards)) as u16;
         let share = start_of(shard)..start_of(shard + 1);
-        let may_fold = view.has(Capability::FoldedCursors);
-        let is_usable = !is_foreign && (may_fold || cursor.folded.is_empty());
-        cursor.retain(|partition| is_usable && share.contains(&partition.0));
+        cursor.retain(|partition| !is_foreign && share.contains(&partition.0));
         let first = cursor.first.clamp(share.start, share.end);
         let in_turn = (first..share.end).chain(share.start..first).map(Partition);
         Ok(Self {
             query: Query { count: query.count.clamp(1, COUNT_MAX), ..query.clone() },
             partitions,
             cursor,
-            survey: view.has(Capability::FeedSurveys).then(|| Survey::new(view, share)).flatten(),
+            survey: Survey::new(view, share),
             is_surveyed: false,
-            may_fold,
             waiting: in_turn.map(|partition| Task { partition, backlog: 0, reset: None }).collect(),
             asked: Vec::new(),
             rounds: 0,
@@ -276,10 +268,10 @@ impl Call {
                 _ => resets.push(first..=last),
             }
         }
-        if let Some(survey) = self.survey.as_ref().filter(|_| self.may_fold) {
+        if let Some(survey) = &self.survey {
             survey.fold_ended(&mut self.cursor);
         }
-        let cursor = if self.may_fold { self.cursor.encode_compact() } else { self.cursor.encode() };
+        let cursor = self.cursor.encode();
         Ok(Changes { cursor, keys: self.keys.into_iter().collect(), resets, caught_up })
     }
 }

@@ -394,14 +394,6 @@ impl GcRounds {
     }
 }
 
-// Former names, kept so that existing programs still compile.
-#[doc(hidden)]
-pub use GcBlocker as Held;
-#[doc(hidden)]
-pub use GcBounds as Cut;
-#[doc(hidden)]
-pub use GcRounds as Floors;
-
 #[cfg(test)]
 mod tests {
     use super::*;

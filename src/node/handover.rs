@@ -17,7 +17,6 @@ use crate::node::context::ShardContext;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::repair::Repair;
 use crate::node::replica::{OPERATION_BYTES, PartitionState, operation_digests};
-use crate::ring::capability::Capability;
 use crate::ring::record::Phase;
 use crate::storage::StoreError;
 use crate::wire::control::{HandoverBody, HandoverState};
@@ -361,10 +360,10 @@ impl Handover {
                 }
                 let durable = is_release && cx.options.planted != InjectedBug::ReleaseNotSynced;
                 let body = match peer.operations_from {
-                    Some(from) if cx.view.has(Capability::OperationDigests) => {
+                    Some(from) => {
                         HandoverBody::Compare(operation_digests(cx.overlay, partition, from, cx.options.page_bytes)?)
                     }
-                    operations_from => HandoverBody::Ask { durable, operations_from },
+                    None => HandoverBody::Ask { durable, operations_from: None },
                 };
                 cx.out.send_handover(*node, partition, ticket, body);
                 if has_page {

@@ -315,7 +315,3 @@ injected_bugs! {
     ConsentsNotAwaited = 736, "consents_not_awaited": "a record fences a member only if every other member consents";
     SerialPoliciesIgnored = 738, "serial_policies_ignored": "a member runs each request under a serial policy as a serial one";
 }
-
-// The former name, kept so that existing programs still compile.
-#[doc(hidden)]
-pub use InjectedBug as Planted;

@@ -5,7 +5,6 @@ use std::hash::{BuildHasherDefault, Hasher};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-pub use super::released::{Input, Outbox};
 use crate::data::consistency::Consistency;
 use crate::data::id::{NodeId, StoreId};
 use crate::node::injected_bugs::InjectedBug;
@@ -167,7 +166,3 @@ impl Hasher for NameHasher {
         self.0
     }
 }
-
-// The former name, kept so that existing programs still compile.
-#[doc(hidden)]
-pub use RequestTicket as DoorTicket;

@@ -69,9 +69,7 @@ pub(crate) mod migrate;
 pub(crate) mod policies;
 mod probes;
 pub mod read_repair;
-mod released;
 pub(crate) mod removal_notes;
-#[doc(hidden)]
 pub mod repair;
 pub mod replica;
 pub(crate) mod replies;
@@ -88,32 +86,6 @@ pub(crate) mod shortcuts;
 pub(crate) mod stream_copy;
 pub(crate) mod types;
 pub(crate) mod users;
-
-// Former module names, kept so that existing programs still compile.
-#[doc(hidden)]
-pub mod exchange {
-    pub use super::anti_entropy::*;
-}
-#[doc(hidden)]
-pub mod floor {
-    pub use super::gc_watermark::*;
-}
-#[doc(hidden)]
-pub mod planted {
-    pub use super::injected_bugs::*;
-}
-#[doc(hidden)]
-pub mod plight {
-    pub use super::conditions::*;
-}
-#[doc(hidden)]
-pub mod timekeeping {
-    pub use super::clock_sync::*;
-}
-#[doc(hidden)]
-pub mod turn {
-    pub use super::io::*;
-}
 
 #[cfg(test)]
 mod tests;

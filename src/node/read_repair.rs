@@ -71,12 +71,6 @@ impl RepairQueue {
     }
 }
 
-// Former names, kept so that existing programs still compile.
-#[doc(hidden)]
-pub use MissingRows as Lack;
-#[doc(hidden)]
-pub use RepairQueue as Repairs;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -24,7 +24,6 @@ use crate::data::object::Object;
 use crate::data::op::{Condition, Key, Op, Reply, Request, RequestError, SetExpiry};
 use crate::data::path::{Component, Path, key_hash};
 use crate::data::row::{Generation, Put, Row};
-use crate::ring::capability::Capability;
 use crate::ring::slot::{SLOTS, slot, slots_of};
 use crate::ring::view::View;
 use crate::wire::carriers::op::common_to_attempts;
@@ -108,26 +107,18 @@ impl StoredReply {
 /// The string that stores the reply to one write.
 pub(crate) struct ReplyRow {
     pub key: Key,
-    /// A hash of the write, which tells its retries from other writes under its ID. It needs cluster version 8.
+    /// A hash of the write, which tells its retries from other writes under its ID.
     pub fingerprint: Option<u64>,
 }
 
 impl ReplyRow {
     /// Returns the row for `request`, unless that has no operation ID. `if_equal` is the argument of `SET ... IFEQ`.
     pub fn of(request: &Request, if_equal: Option<&Bytes>, view: &View) -> Option<Self> {
-        if !view.has(Capability::ExactReplies) {
-            Self::of_version_7(request)
-        } else {
-            Self::of_version_8(request, if_equal, view)
-        }
-    }
-
-    pub fn of_version_8(request: &Request, if_equal: Option<&Bytes>, view: &View) -> Option<Self> {
         let fingerprint = Some(hash64(&codec::encode(&(&request.key, common_to_attempts(&request.op), if_equal))));
         Some(Self { key: Self::key_of(request, view)?, fingerprint })
     }
 
-    /// Returns the key of the row for `request`, from cluster version 8 on.
+    /// Returns the key of the row for `request`.
     pub fn key_of(request: &Request, view: &View) -> Option<Key> {
         Some(Self::key_in(view.partition_of(&request.key.bytes), request.op_id?, view))
     }
@@ -137,7 +128,7 @@ impl ReplyRow {
         reserved_key(*slots_of(partition, view.layout.partitions).start(), &[&op_id.0])
     }
 
-    /// Returns the row that an attempt before `upgrade finalize` has used.
+    /// Returns the row that a cluster of version 7 has stored for `request`.
     pub fn of_version_7(Request { key, op_id, .. }: &Request) -> Option<Self> {
         Some(Self {
             key: reserved_key(slot(&key.bytes), &[&(*op_id)?.0, &key_hash(key).to_be_bytes()]),
@@ -252,10 +243,6 @@ impl NewestReply {
 
     pub fn add(&mut self, copy: Option<(Stamp, Bytes)>) {
         self.0 = self.0.take().max(copy);
-    }
-
-    pub fn into_copy(self) -> Option<(Stamp, Bytes)> {
-        self.0
     }
 
     pub fn value(&self) -> Option<Bytes> {

@@ -59,11 +59,7 @@ pub(crate) fn obstacle(status: &NodeStatus, members: Members, has_cluster_state:
 /// Returns true if the node with this status has yet to catch up with the members that are up, and may yield for that
 /// reason. A node that yields because it is slow has caught up.
 pub(crate) fn is_catching_up(status: &NodeStatus) -> bool {
-    match status.counters.get(CATCHING_UP) {
-        Some(gauge) => *gauge > 0,
-        // An earlier release reports at most whether it has caught up with all members.
-        None => status.counters.get(CAUGHT_UP) == Some(&0) && obstacle(status, Members::Up, true).is_some(),
-    }
+    status.counters.get(CATCHING_UP).is_some_and(|gauge| *gauge > 0)
 }
 
 #[cfg(test)]
@@ -83,7 +79,6 @@ mod tests {
         assert!(with(&[(CATCHING_UP, 1), (CAUGHT_UP, 1), (YIELDING, 1)]), "the peers do not know yet");
         assert!(!with(&[(CATCHING_UP, 0), (CAUGHT_UP, 1), (YIELDING, 1)]), "the node is slow");
         assert!(!with(&[(CATCHING_UP, 0), (CAUGHT_UP, 0)]), "a member is down");
-        assert!(with(&[(CAUGHT_UP, 0)]) && !with(&[(CAUGHT_UP, 1)]) && !with(&[]), "earlier releases");
     }
 
     #[test]

@@ -146,10 +146,6 @@ pub fn merge(mut pages: Vec<ScanPage>) -> Merged {
     merged
 }
 
-// The former name, kept so that existing programs still compile.
-#[doc(hidden)]
-pub use PageCollector as Gathering;
-
 #[cfg(test)]
 mod tests {
     use super::*;

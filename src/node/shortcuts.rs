@@ -37,6 +37,19 @@ impl Shortcuts {
         Self { seed: Some(seed), draws: stream }
     }
 
+    /// Always declines the shortcut `declined`, and takes all others.
+    #[cfg(test)]
+    pub fn without(declined: Shortcut) -> Self {
+        use Shortcut::*;
+        let fits = |seed: &u64| {
+            let rate = |shortcut| if shortcut as u64 == declined as u64 { 16 } else { 0 };
+            [Round, BatchedWrite, UnitCall, DirectAnswer, CarriedReply, LogRecord, LightWrite]
+                .into_iter()
+                .all(|shortcut| decline_rate(*seed, shortcut) == rate(shortcut))
+        };
+        Self { seed: (0..).find(fits), draws: 0 }
+    }
+
     /// Returns false if the caller must use the general path this time.
     #[inline]
     pub fn allows(&mut self, shortcut: Shortcut) -> bool {

@@ -1,6 +1,6 @@
 //! A *bundle* is one request that carries a script, or consecutive commands of a transaction, to the owner of their slot.
 //!
-//! Bundles need cluster version 9. The types are encoded by position.
+//! The types are encoded by position.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! The messages of the change feed. They need cluster version 9 unless they say otherwise, and are encoded by position.
+//! The messages of the change feed. They are encoded by position.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -165,8 +165,7 @@ impl Summary {
 pub(crate) enum FeedBody {
     Ask(Question),
     Answer(Answer),
-    /// Asks a lane for its summary of the partitions from `first` to before `end`. The reply goes to the lane of `first`. Needs
-    /// cluster version 10.
+    /// Asks a lane for its summary of the partitions from `first` to before `end`. The reply goes to the lane of `first`.
     Survey {
         first: Partition,
         end: u16,
@@ -178,6 +177,6 @@ pub(crate) enum FeedBody {
         summary: Option<Summary>,
         other_lanes: Vec<Partition>,
     },
-    /// Like `Ask`, for a position that also has the folded dots. Needs cluster version 10.
+    /// Like `Ask`, for a position that also has the folded dots.
     AskFolded(Question, Box<Folded>),
 }

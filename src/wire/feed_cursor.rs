@@ -41,7 +41,7 @@ type Intervals = Vec<(usize, u64, u64)>;
 /// Like [`Intervals`], for intervals whose first counter is 1.
 type Prefixes = Vec<(usize, u64)>;
 
-/// The format of cluster version 9, which has no folded dots.
+/// The long form, which has no folded dots. A consumer may still hold a whole cursor in it.
 #[derive(Serialize, Deserialize)]
 struct Encoded {
     source: u64,
@@ -52,7 +52,7 @@ struct Encoded {
     fingerprints: Vec<(Partition, u64)>,
 }
 
-/// The format from cluster version 10 on. The short form of the usual position pays for the digests.
+/// The format that nodes write. The short form of the usual position pays for the digests.
 #[derive(Serialize, Deserialize)]
 struct Compact {
     /// Everything but the positions in `plain`.
@@ -105,12 +105,7 @@ impl Cursor {
         self.ended.extend(added);
     }
 
-    /// Returns the text that a node of cluster version 9 can read. The cursor must have no folded dots.
     pub fn encode(&self) -> String {
-        seal(&self.to_encoded())
-    }
-
-    pub fn encode_compact(&self) -> String {
         let (mut rest, mut plain, mut previous) = (self.to_encoded(), Vec::new(), 0);
         rest.positions.retain(|(partition, unlisted, intervals)| {
             let is_plain = unlisted.is_none() && intervals.iter().all(|(_, first, _)| *first == 1);
@@ -231,7 +226,6 @@ mod tests {
             sealed(&[&[5, 2, 3, 1, 21, 1, 4, 1, 6, 2, 0, 1, 1][..], &interval[..], &[1, 4, 7][..]].concat())
         };
         let good = text([0, 8, 9]);
-        assert_eq!(cursor.encode(), good);
         assert_eq!(Cursor::decode(&good), Some(cursor));
         assert!((0..good.len()).all(|end| Cursor::decode(&good[..end]).is_none()));
         for interval in [[1, 8, 9], [0, 0, 9], [0, 9, 8]] {
@@ -245,7 +239,7 @@ mod tests {
         (0..3).for_each(|writer| position.seen.insert_upto(Incarnation(u64::MAX - writer), 50_000));
         let positions = (0..1_024).map(|number| (Partition(number), position.clone())).collect();
         let cursor = Cursor { source: 1, positions, ..Cursor::default() };
-        assert!(cursor.encode().len() < 28_000 && cursor.encode_compact().len() < 28_000);
+        assert!(cursor.encode().len() < 28_000);
     }
 
     #[test]
@@ -263,7 +257,7 @@ mod tests {
             let start = [5, 2, 3, 1, 21, 1, 7, 1, 6, 1, 0, 1, 9, 0, 1, 4, 1, 0, 9, 1, ended, 2];
             format!("2.{}", sealed(&[&start[..], &[83, 97, 17, 4, 223, 201][..], &[0; 6][..]].concat()))
         };
-        assert_eq!(cursor.encode_compact(), text(22));
+        assert_eq!(cursor.encode(), text(22));
         assert_eq!(Cursor::decode(&text(21)), None);
 
         let folded = cursor.folded_at(Partition(4)).unwrap();

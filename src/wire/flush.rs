@@ -1,4 +1,4 @@
-//! The messages with which the members keep track of a flush. They need cluster version 9, and are encoded by position.
+//! The messages with which the members keep track of a flush. They are encoded by position.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,44 +1,37 @@
-//! A request on its way to the node that coordinates it. Four released messages carry one, and all decode into [`Forward`].
+//! A request on its way to the node that coordinates it.
+
+use serde::{Deserialize, Serialize};
 
 use super::forwarding::Relayed;
-use super::levels::{Bounds, LevelBody, LevelMessage};
-use super::message::{Body, PeerMessage, Ticket};
-use super::shard_message::Message;
+use super::levels::Bounds;
+use super::message::Ticket;
 use crate::data::context::Context;
-use crate::data::id::Partition;
 use crate::data::op::Request;
 
+/// A request that has arrived on a direct link or through a relay.
 pub(crate) struct Forward {
     pub ticket: Ticket,
     pub request: Request,
-    pub extra: Extra,
+    pub extra: Option<Box<Extra>>,
 }
 
-/// What a forwarded request has beside its own fields.
-pub(crate) enum Extra {
-    None,
+/// What a forwarded request has beside its own fields. A later release may only append variants.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum Extra {
     /// The client's session token or maximum age.
     Bounds(Bounds),
-    /// The causal context of the owner that has forwarded the request.
-    Voucher(Context),
+    /// The causal context that the forwarding owner would give in answer to a round. It is valid only in its `epoch`.
+    Voucher { epoch: u64, seen: Context },
 }
 
-impl Forward {
-    /// Returns the message for a direct link.
-    #[inline]
-    pub fn into_message(self, partition: Partition) -> Message {
-        let Self { ticket, request, extra } = self;
-        let body = match extra {
-            Extra::None => return PeerMessage { partition, body: Body::Forward { ticket, request } }.into(),
-            Extra::Bounds(bounds) => LevelBody::Forward { ticket, request: Box::new(request), bounds },
-            Extra::Voucher(seen) => LevelBody::VouchedForward { ticket, request: Box::new(request), seen },
-        };
-        LevelMessage { partition, body }.into()
+impl Extra {
+    pub(crate) fn bounds(&self) -> Option<&Bounds> {
+        if let Self::Bounds(bounds) = self { Some(bounds) } else { None }
     }
 }
 
 impl From<Relayed> for Forward {
     fn from(Relayed { ticket, request, bounds, .. }: Relayed) -> Self {
-        Self { ticket, request, extra: bounds.map_or(Extra::None, Extra::Bounds) }
+        Self { ticket, request, extra: bounds.map(|bounds| Box::new(Extra::Bounds(bounds))) }
     }
 }

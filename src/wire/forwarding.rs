@@ -1,6 +1,6 @@
 //! The messages that accompany forwarded requests: clock readings, renewals of leases, and relays through a third node.
 //!
-//! They need cluster version 9, and are encoded by position.
+//! They are encoded by position.
 
 use serde::{Deserialize, Serialize};
 

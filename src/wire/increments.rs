@@ -1,4 +1,4 @@
-//! The operation IDs that accompany a counter's total while only one owner has them. They need cluster version 9.
+//! The operation IDs that accompany a counter's total while only one owner has them.
 
 use std::sync::Arc;
 

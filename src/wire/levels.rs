@@ -1,24 +1,20 @@
-//! The messages between shards for serial, bounded-staleness and session requests, and for the replies to retries. They
-//! need cluster version 7.
+//! The messages between shards for serial, bounded-staleness and session requests, and those that serve several requests at once.
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 use super::feed::FeedBody;
 use super::flush::FlushNews;
 use super::forwarding::Forwarding;
-use super::message::{Body, Ticket};
+use super::message::Ticket;
 use super::sequence;
 use super::serial::SerialBody;
 use super::together::Together;
 use super::write_batch::{SharedAck, WriteBatch};
 use super::zone::ZoneBody;
-use crate::data::clock::Stamp;
 use crate::data::context::Context;
 use crate::data::id::{Dot, OpId, Partition};
-use crate::data::op::{Key, Request, Response};
-use crate::data::terms::Proof;
+use crate::data::op::Response;
 use crate::data::token::SessionToken;
 
 /// A message for the shard that serves `partition`. It is foreground traffic, and may be lost.
@@ -32,52 +28,16 @@ pub(crate) struct LevelMessage {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum LevelBody {
     Serial(SerialBody),
-    /// Asks an owner to coordinate a client's request, like `Body::Forward`.
-    Forward {
-        ticket: Ticket,
-        request: Box<Request>,
-        bounds: Bounds,
-    },
-    ForwardReply {
-        ticket: Ticket,
-        response: Box<Response>,
-        proof: Box<Proof>,
-    },
     Probe(Probe),
     ProbeReply(ProbeReply),
-    /// A `Body::Read` whose reply must include the serial writes that the owner has accepted, if they are chosen. Only
-    /// the release of protocol 7 omits them from other reads.
-    DecidedRead(Box<Body>),
-    /// Needs cluster version 8.
-    ReleasedReply(ReleasedReply),
-    /// Asks an owner for its causal context. Only nodes of protocol 8 send it, and they read rows if they get none.
-    AskContext {
-        ticket: Ticket,
-        key: Key,
-        op_id: Option<OpId>,
-    },
-    /// Answers `AskContext`.
-    Context {
-        ticket: Ticket,
-        seen: Option<Context>,
-    },
-    /// Like `Body::Forward`, with the context that the sender would give in answer to a `Round`. Needs cluster version 8.
-    VouchedForward {
-        ticket: Ticket,
-        request: Box<Request>,
-        seen: Context,
-    },
-    /// Needs cluster version 8.
     EarlyReply(EarlyReply),
-    /// Needs cluster version 9.
     Flush {
         id: u64,
         news: FlushNews,
     },
-    /// Needs cluster version 9, like its answer `Acknowledged`.
     Writes(WriteBatch),
     Acknowledged(SharedAck),
-    /// Asks an owner for the causal contexts with which the sender confirms its copies for one batch. Needs cluster version 9.
+    /// Asks an owner for the causal contexts with which the sender confirms its copies for one batch.
     Round {
         probe: Probe,
         #[serde(with = "sequence")]
@@ -89,22 +49,19 @@ pub(crate) enum LevelBody {
         reply: ProbeReply,
         known: Vec<OpId>,
     },
-    /// Needs cluster version 9.
     Forwarding(Forwarding),
     /// The sorted hashes of the keys that the sender still coordinates, although the receiver has overtaken it. `None` stands
-    /// for all keys. Needs cluster version 9.
+    /// for all keys.
     KeysInUse(Option<Vec<u64>>),
-    /// Concerns the forwarded request with this ticket. Needs cluster version 9.
+    /// Concerns the forwarded request with this ticket.
     Zone {
         ticket: Ticket,
         body: ZoneBody,
     },
-    /// Needs cluster version 9.
     Feed {
         ticket: Ticket,
         body: FeedBody,
     },
-    /// Needs cluster version 10.
     Together(Together),
 }
 
@@ -127,18 +84,9 @@ pub(crate) struct EarlyReply {
     pub last: Dot,
 }
 
-/// A message that keeps or seeks the reply to a write at cluster version 8 or 9. Each copy of the encoded reply has the timestamp of
-/// the round that produced it.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub(crate) enum ReleasedReply {
-    Keep { op_id: OpId, copy: (Stamp, Bytes) },
-    Ask { ticket: Ticket, op_id: OpId },
-    Found { ticket: Ticket, copy: Option<(Stamp, Bytes)> },
-}
-
 /// The limits on how stale the data may be that a request sees.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub(crate) struct Bounds {
+pub struct Bounds {
     pub max_age_ms: Option<u64>,
     pub session: Option<SessionToken>,
 }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::forward::Extra;
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::context::Context;
 use crate::data::id::{Dot, Incarnation, NodeId, OpId, Partition, StoreId};
@@ -18,6 +19,7 @@ use crate::data::mutation::{Delta, Effect, Entry};
 use crate::data::op::{Key, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::data::path::{Component, PLACES, Path};
 use crate::data::row::Row;
+use crate::data::terms::Proof;
 use crate::wire::packed_log::PackedLog;
 
 /// The number that matches a reply to its request. Its top byte identifies the lane (a shard's task) that asked.
@@ -49,9 +51,9 @@ pub enum Body {
     /// The reply to `Read`.
     ReadReply { ticket: Ticket, result: Result<Reading, Refusal> },
     /// Asks an owner of the partition to coordinate a client's request.
-    Forward { ticket: Ticket, request: Request },
-    /// The reply to `Forward`.
-    ForwardReply { ticket: Ticket, response: Box<Response> },
+    Forward { ticket: Ticket, request: Request, extra: Option<Box<Extra>> },
+    /// The reply to `Forward`. It has a proof if the request has bounds.
+    ForwardReply { ticket: Ticket, response: Box<Response>, proof: Option<Box<Proof>> },
     /// Read repair: sends merged rows to a replica that lacks them. The rows only add entries; removals travel by dot
     /// in log entries. The replica sends a `ReplicateAck` if `ticket` is set.
     Repair {
@@ -260,9 +262,6 @@ pub struct PlacementReport {
     pub seen: Context,
 }
 
-#[doc(hidden)]
-pub use PlacementReport as Strays;
-
 /// The reason why a replica rejected a message. The replica's data is unchanged.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Refusal {
@@ -328,9 +327,11 @@ impl PeerMessage {
             Body::ReadReply { ticket, .. } => {
                 Body::ReadReply { ticket: *ticket, result: Err(Refusal::TooLarge { bytes_max }) }
             }
-            Body::ForwardReply { ticket, response } => {
-                Body::ForwardReply { ticket: *ticket, response: Box::new(response.too_large(bytes_max)) }
-            }
+            Body::ForwardReply { ticket, response, proof } => Body::ForwardReply {
+                ticket: *ticket,
+                response: Box::new(response.too_large(bytes_max)),
+                proof: proof.clone(),
+            },
             _ => return None,
         };
         Some(PeerMessage { partition: self.partition, body })
@@ -344,9 +345,10 @@ impl PeerMessage {
                 Body::ReplicateAck { ticket, result: Err(refusal) }
             }
             Body::Read { ticket, .. } => Body::ReadReply { ticket, result: Err(refusal) },
-            Body::Forward { ticket, .. } => {
+            Body::Forward { ticket, extra, .. } => {
+                let proof = extra.as_deref().and_then(Extra::bounds).map(|_| Box::default());
                 let response = Response { result: Err(refusal.error(name)), receipt: Default::default() };
-                Body::ForwardReply { ticket, response: Box::new(response) }
+                Body::ForwardReply { ticket, response: Box::new(response), proof }
             }
             Body::AskTallied { ticket, .. } => Body::Tallied { ticket, dots: None },
             Body::Scan { ticket, .. } => Body::ScanReply { ticket, page: Err(refusal.error(name)) },

@@ -24,14 +24,13 @@ pub(crate) mod forwarding;
 pub mod frame;
 pub(crate) mod increments;
 pub(crate) mod interest;
-mod joined;
+pub(crate) mod joined;
 pub(crate) mod levels;
 #[doc(hidden)]
 pub mod message;
 #[doc(hidden)]
 pub mod packed_log;
 pub(crate) mod peer_frame;
-pub(crate) mod plain_acks;
 pub(crate) mod proxy;
 pub(crate) mod relay;
 pub(crate) mod resources;

@@ -1,42 +1,32 @@
 //! The frames on a link between two nodes.
-//!
-//! The *epoch* is the revision of the cluster record (the agreed layout and protocol version). In epoch 0 a node sends
-//! its data messages in the form of version 5, a plain list, so that nodes of the first release can read them. Every
-//! other frame is a [`PeerFrame`] and needs a link of version 6 or later. At cluster version 7, a shard's frames encode
-//! their causal contexts as intervals. The first byte tells the three forms apart.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::codec::{self, DecodeError};
 use super::control::{ControlMessage, HandoverMessage};
 use super::increments::Increments;
-use super::joined::Joined;
-use super::levels::LevelMessage;
-use super::message::{Body, PeerMessage, Ticket};
-use super::plain_acks::PlainAcks;
+use super::joined::{Joined, Runs};
 use super::relay::RelayMessage;
-use super::scan_round::ScanRound;
 use super::sequence;
 use super::shard_message::Message;
 use super::trace::TracedTicket;
 use super::users::UsersMessage;
-use crate::data::id::Partition;
 use crate::data::shared_bytes;
-use crate::ring::capability::Capability;
-
-/// A frame's messages stay in the boxes that they have in a [`Message`]. A box does not change the encoding.
-pub(crate) type DataMessages = Vec<Box<PeerMessage>>;
 
 /// One frame from a peer. Like all messages, it is encoded by position: a later release may only append variants.
+///
+/// An `epoch` is the revision of the cluster record that the sending shard used.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum PeerFrame {
-    /// Messages from one shard. `epoch` is the revision of the cluster record that the shard used.
-    Data {
+    /// Messages from one shard.
+    Shard {
         epoch: u64,
-        messages: DataMessages,
+        #[serde(with = "sequence")]
+        runs: Runs,
+        parts: Vec<FramePart>,
     },
     Handover {
         epoch: u64,
@@ -45,77 +35,15 @@ pub(crate) enum PeerFrame {
     Control(ControlMessage),
     Relay(RelayMessage),
     Users(UsersMessage),
-    /// Like `Data`, when some of the messages belong to sampled traces.
-    Traced {
-        epoch: u64,
-        messages: DataMessages,
-        traced: Vec<TracedTicket>,
-    },
-    /// Like `Data`. Only nodes of protocols 7 and 8 send it, and the receiver ignores the contexts.
-    WithContexts {
-        epoch: u64,
-        messages: DataMessages,
-        contexts: Vec<ReadContext>,
-    },
-    /// Like `Data`, with `acks` following the messages. Only nodes of protocols 7 and 8 send it.
-    WithAcks {
-        epoch: u64,
-        messages: DataMessages,
-        acks: PlainAcks,
-    },
-    /// Messages of serial, bounded-staleness and session requests. Needs cluster version 7.
-    Levels {
-        epoch: u64,
-        #[serde(serialize_with = "encode_levels", deserialize_with = "decode_levels")]
-        messages: Vec<Message>,
-    },
-    /// Like `Levels`, when some of the messages belong to sampled traces. Needs cluster version 8.
-    TracedLevels {
-        epoch: u64,
-        #[serde(serialize_with = "encode_levels", deserialize_with = "decode_levels")]
-        messages: Vec<Message>,
-        traced: Vec<TracedTicket>,
-    },
-    /// The requests of key scans. Needs cluster version 9.
-    Scans {
-        epoch: u64,
-        rounds: Vec<ScanRound>,
-    },
-    /// Like `Data`, with lists of increments and the positions of the messages that each accompanies. The frame omits traces.
-    /// Needs cluster version 9.
-    WithIncrements {
-        epoch: u64,
-        messages: DataMessages,
-        lists: Vec<(Increments, Vec<u32>)>,
-    },
-    /// One part of an anti-entropy round: each partition with the fields of its [`Body::ReportDigest`]. Needs cluster
-    /// version 9.
-    Digests {
-        epoch: u64,
-        digests: Vec<(Partition, u128, bool)>,
-    },
-    /// Like `Data`, when several forwarded requests, or their responses, form one message. Needs cluster version 9.
-    Joined {
-        epoch: u64,
-        messages: Vec<Joined>,
-    },
 }
 
-fn digest_in(message: &PeerMessage) -> Option<(Partition, u128, bool)> {
-    let Body::ReportDigest { digest, answer } = message.body else { return None };
-    Some((message.partition, digest, answer))
-}
-
-/// Encodes messages that are all of the kind [`Message::Level`].
-fn encode_levels<S: Serializer>(messages: &[Message], serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_seq(messages.iter().map(|message| match message {
-        Message::Level(message) => message,
-        _ => unreachable!("a frame holds one kind of message"),
-    }))
-}
-
-fn decode_levels<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Message>, D::Error> {
-    sequence::decode(deserializer, Vec::with_capacity, |all: &mut Vec<Message>, one: LevelMessage| all.push(one.into()))
+/// An optional part of a shard's frame. A later release may only append variants.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) enum FramePart {
+    /// The messages that belong to sampled traces.
+    Traces(Vec<TracedTicket>),
+    /// A list of increments, and the positions of the messages that it accompanies.
+    Increments(Increments, Vec<u32>),
 }
 
 /// The messages of one shard that share a frame.
@@ -132,143 +60,84 @@ impl MessageBatch {
     /// Returns true if one frame can carry `message` after the batch's messages.
     #[inline]
     pub fn takes(&self, epoch: u64, message: &Message) -> bool {
-        let is_scan = |message: &Message| matches!(message.body(), Some(Body::Scan { .. }));
-        epoch == self.epoch
-            && self.messages.first().is_some_and(is_scan) == is_scan(message)
-            && matches!(
-                (self.messages.first(), message),
-                (Some(Message::Data { .. }), Message::Data { .. }) | (Some(Message::Level(_)), Message::Level(_))
-            )
+        let is_handover = |message: &Message| matches!(message, Message::Handover(_));
+        epoch == self.epoch && !is_handover(message) && !self.messages.first().is_some_and(is_handover)
     }
 }
 
-/// The digest of the causal context under which a coordinator read its own rows for the read with this ticket.
-#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
-pub(crate) struct ReadContext {
-    pub ticket: Ticket,
-    pub digest: u128,
+impl From<MessageBatch> for PeerFrame {
+    /// The batch's messages must agree with [`MessageBatch::takes`].
+    fn from(MessageBatch { epoch, mut messages, traced }: MessageBatch) -> Self {
+        if let Some(Message::Handover(message)) = messages.pop_if(|last| matches!(last, Message::Handover(_))) {
+            debug_assert!(messages.is_empty(), "a handover message has a frame of its own");
+            return Self::Handover { epoch, message };
+        }
+        let mut parts = Vec::new();
+        for (message, at) in messages.iter_mut().zip(0..) {
+            if let Message::Data { increments, .. } = message
+                && let Some(list) = increments.take()
+            {
+                let shared = parts.iter_mut().find_map(|part| match part {
+                    FramePart::Increments(other, positions) if Arc::ptr_eq(other, &list) => Some(positions),
+                    _ => None,
+                });
+                match shared {
+                    Some(positions) => positions.push(at),
+                    None => parts.push(FramePart::Increments(list, vec![at])),
+                }
+            }
+        }
+        if !traced.is_empty() {
+            parts.push(FramePart::Traces(traced));
+        }
+        Self::Shard { epoch, runs: Joined::join(messages), parts }
+    }
 }
 
 impl PeerFrame {
-    /// Returns the shortest frame that a cluster at this version can read. The batch's messages must agree with
-    /// [`MessageBatch::takes`].
-    pub(crate) fn of(MessageBatch { epoch, messages: all, traced }: MessageBatch, cluster_version: u16) -> Self {
-        if matches!(all.first(), Some(Message::Level(_))) {
-            return match traced.is_empty() || !Capability::TracedLevels.is_in(cluster_version) {
-                true => Self::Levels { epoch, messages: all },
-                false => Self::TracedLevels { epoch, messages: all, traced },
-            };
-        }
-        let mut messages = Vec::with_capacity(all.len());
-        let mut lists: Vec<(Increments, Vec<u32>)> = Vec::new();
-        for message in all {
-            match message {
-                Message::Data { message, increments } => {
-                    if let Some(list) = increments {
-                        let at = messages.len() as u32;
-                        match lists.iter_mut().find(|(other, _)| Arc::ptr_eq(other, &list)) {
-                            Some((_, positions)) => positions.push(at),
-                            None => lists.push((list, vec![at])),
-                        }
-                    }
-                    messages.push(message);
-                }
-                Message::Level(_) => unreachable!("a frame holds one kind of message"),
-                Message::Handover(message) => return Self::Handover { epoch, message },
-            }
-        }
-        if !lists.is_empty() {
-            return Self::WithIncrements { epoch, messages, lists };
-        } else if !traced.is_empty() {
-            return Self::Traced { epoch, messages, traced };
-        } else if Capability::SharedMessages.is_in(cluster_version)
-            && let Some(rounds) = ScanRound::join(&messages)
-        {
-            return Self::Scans { epoch, rounds };
-        } else if Capability::SharedMessages.is_in(cluster_version)
-            && let Some(digests) = messages.iter().map(|message| digest_in(message)).collect::<Option<Vec<_>>>()
-        {
-            return Self::Digests { epoch, digests };
-        } else if Capability::SharedMessages.is_in(cluster_version)
-            && messages.windows(2).any(|pair| Joined::joins(&pair[0].body, &pair[1].body))
-        {
-            return Self::Joined { epoch, messages: Joined::join(messages) };
-        }
-        Self::Data { epoch, messages }
+    pub(crate) fn of(batch: MessageBatch, _version: u16) -> Self {
+        batch.into()
+    }
+
+    pub(crate) fn encode_for(&self, _version: u16) -> Bytes {
+        self.encode()
     }
 
     /// Returns the messages between shards that the frame carries. Other frames give an empty batch.
     pub(crate) fn into_batch(self) -> MessageBatch {
-        let data = |messages: DataMessages| messages.into_iter().map(Message::plain).collect();
-        let (epoch, messages, traced) = match self {
-            Self::Data { epoch, messages } | Self::WithContexts { epoch, messages, .. } => {
-                (epoch, data(messages), Vec::new())
-            }
-            Self::Traced { epoch, messages, traced } => (epoch, data(messages), traced),
-            Self::WithAcks { epoch, mut messages, acks } => {
-                messages.extend(acks.into_messages().map(Box::new));
-                (epoch, data(messages), Vec::new())
-            }
-            Self::WithIncrements { epoch, messages, lists } => {
-                let mut messages: Vec<Message> = data(messages);
-                for (list, positions) in lists {
+        let (epoch, mut messages, parts) = match self {
+            Self::Shard { epoch, runs, parts } => (epoch, Joined::split(runs), parts),
+            Self::Handover { epoch, message } => (epoch, vec![Message::Handover(message)], Vec::new()),
+            Self::Control(_) | Self::Relay(_) | Self::Users(_) => return MessageBatch::default(),
+        };
+        let mut traced = Vec::new();
+        for part in parts {
+            match part {
+                FramePart::Traces(tickets) => traced = tickets,
+                FramePart::Increments(list, positions) => {
                     for at in positions {
                         if let Some(Message::Data { increments, .. }) = messages.get_mut(at as usize) {
                             *increments = Some(list.clone());
                         }
                     }
                 }
-                (epoch, messages, Vec::new())
             }
-            Self::Scans { epoch, rounds } => {
-                (epoch, data(rounds.into_iter().flat_map(ScanRound::into_messages).map(Box::new).collect()), Vec::new())
-            }
-            Self::Digests { epoch, digests } => {
-                let report = |(partition, digest, answer)| PeerMessage {
-                    partition,
-                    body: Body::ReportDigest { digest, answer },
-                };
-                (epoch, digests.into_iter().map(report).map(Message::from).collect(), Vec::new())
-            }
-            Self::Joined { epoch, messages } => (epoch, Joined::split(messages), Vec::new()),
-            Self::Levels { epoch, messages } => (epoch, messages, Vec::new()),
-            Self::TracedLevels { epoch, messages, traced } => (epoch, messages, traced),
-            Self::Handover { epoch, message } => (epoch, vec![Message::Handover(message)], Vec::new()),
-            Self::Control(_) | Self::Relay(_) | Self::Users(_) => return MessageBatch::default(),
-        };
+        }
         MessageBatch { epoch, messages, traced }
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        match self {
-            Self::Data { epoch: 0, messages } => codec::encode(messages),
-            frame => codec::encode_v6(frame),
-        }
+        codec::encode_message(self)
     }
 
-    /// Encodes the frame in the best form that the members of a cluster at this version can read.
-    pub(crate) fn encode_for(&self, cluster_version: u16) -> Bytes {
-        self.encode_with(cluster_version, Bytes::copy_from_slice)
+    /// Like [`PeerFrame::encode`], but `keep` may provide the memory for a short encoding.
+    pub(crate) fn encode_with(&self, keep: impl FnMut(&[u8]) -> Bytes) -> Bytes {
+        codec::encode_message_with(self, keep)
     }
 
-    /// Like [`PeerFrame::encode_for`], but `keep` may provide the memory for a short encoding.
-    pub(crate) fn encode_with(&self, cluster_version: u16, keep: impl FnMut(&[u8]) -> Bytes) -> Bytes {
-        if Capability::IntervalContexts.is_in(cluster_version) {
-            codec::encode_v7_with(self, keep)
-        } else {
-            self.encode()
-        }
-    }
-
-    /// Decodes a frame of any version. Rejects input longer than `limit`.
+    /// Rejects input longer than `limit`.
     pub(crate) fn decode(bytes: &[u8], limit: usize) -> Result<Self, DecodeError> {
-        if codec::is_v7(bytes) {
-            codec::decode_v7(bytes, limit)
-        } else if codec::is_v6(bytes) {
-            codec::decode_v6(bytes, limit)
-        } else {
-            codec::decode(bytes, limit).map(|messages| Self::Data { epoch: 0, messages })
-        }
+        codec::decode_message(bytes, limit)
     }
 
     /// Like [`PeerFrame::decode`], but the values of replicated writes share the memory of `bytes`.
@@ -281,37 +150,47 @@ impl PeerFrame {
 mod tests {
     use super::*;
     use crate::data::clock::{Hlc, Stamp};
-    use crate::data::id::{Dot, Incarnation};
+    use crate::data::id::{Dot, Incarnation, Partition};
     use crate::data::mutation::{Delta, Effect, Mutation};
     use crate::data::op::Key;
     use crate::data::path::{Component, Path};
     use crate::data::row::{Generation, Put};
-    use crate::wire::message::{Role, Scope};
+    use crate::wire::levels::{LevelBody, LevelMessage};
+    use crate::wire::message::{Body, PeerMessage, Role};
+    use crate::wire::trace::TraceContext;
 
     const STAMP: Stamp = Stamp { hlc: Hlc(5), incarnation: Incarnation(1) };
 
     #[test]
-    fn the_digests_of_a_round_are_one_message_from_version_9() {
+    fn the_digests_of_a_round_are_one_message() {
         let report = |at: u16| PeerMessage {
             partition: Partition(at),
             body: Body::ReportDigest { digest: at.into(), answer: at == 1 },
         };
         let reports =
             MessageBatch { epoch: 2, messages: (0..128).map(|at| report(at).into()).collect(), traced: Vec::new() };
-        for version in [8, 9] {
-            let frame = PeerFrame::of(reports.clone(), version);
-            assert_eq!(matches!(frame, PeerFrame::Digests { .. }), version == 9);
-            assert_eq!(PeerFrame::decode(&frame.encode_for(version), usize::MAX).unwrap().into_batch(), reports);
-        }
+        let frame = PeerFrame::from(reports.clone());
+        assert!(matches!(&frame, PeerFrame::Shard { runs, .. } if matches!(runs[..], [Joined::Digests(_)])));
+        assert_eq!(PeerFrame::decode(&frame.encode(), usize::MAX).unwrap().into_batch(), reports);
     }
 
     #[test]
-    fn the_read_of_an_older_node_arrives_without_its_context() {
-        let body = Body::Read { ticket: 4, key: Key::new("k"), scope: Scope::Text, digest: Some(1), op_id: None };
-        let (read, contexts) =
-            (PeerMessage { partition: Partition(3), body }, vec![ReadContext { ticket: 4, digest: 5 }]);
-        let frame = PeerFrame::WithContexts { epoch: 9, messages: vec![Box::new(read.clone())], contexts };
-        assert_eq!(frame.into_batch().messages, [Message::from(read)]);
+    fn any_mix_of_messages_arrives_in_order_with_its_traces_and_increments() {
+        let (partition, list) = (Partition(3), Increments::default());
+        let data = |body, increments| Message::Data { message: Box::new(PeerMessage { partition, body }), increments };
+        let kinds = [
+            data(Body::SyncPull { after: None }, None),
+            data(Body::SyncPull { after: None }, Some(list.clone())),
+            data(Body::ReportDigest { digest: 1, answer: true }, Some(list)),
+            LevelMessage { partition, body: LevelBody::KeysInUse(None) }.into(),
+        ];
+        let traced = vec![TracedTicket { ticket: 4, parent: TraceContext { trace_id: [1; 16], span_id: [2; 8] } }];
+        for choice in 0..1 << 10 {
+            let messages = (0..5).map(|at| kinds[(choice >> (2 * at)) & 3].clone()).collect();
+            let batch = MessageBatch { epoch: 9, messages, traced: traced.clone() };
+            let bytes = PeerFrame::from(batch.clone()).encode();
+            assert_eq!(PeerFrame::decode(&bytes, usize::MAX).unwrap().into_batch(), batch);
+        }
     }
 
     #[test]
@@ -326,9 +205,9 @@ mod tests {
             vec![Mutation { dot: Dot { incarnation: Incarnation(1), counter: 1 }, effects: effects.into() }];
         let delta = Delta { key: Key::new("k"), op_id: None, remember: false, made: Hlc(5), basis: None, mutations };
         let body = Body::Replicate { ticket: 1, delta: Arc::new(delta), role: Role::Owner, sync: false };
-        let frame =
-            PeerFrame::Data { epoch: 9, messages: vec![Box::new(PeerMessage { partition: Partition(3), body })] };
-        let bytes = frame.encode_for(7);
+        let messages = vec![PeerMessage { partition: Partition(3), body }.into()];
+        let frame = PeerFrame::from(MessageBatch { epoch: 9, messages, traced: Vec::new() });
+        let bytes = frame.encode();
         assert!((0..bytes.len()).all(|end| PeerFrame::decode_shared(&bytes.slice(..end), usize::MAX).is_err()));
         let decoded = PeerFrame::decode_shared(&bytes, usize::MAX).unwrap();
         assert!(decoded == frame && !bytes.is_unique());

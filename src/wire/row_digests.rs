@@ -1,4 +1,4 @@
-//! The messages with which a full sync skips the rows that its receiver already has. They need cluster version 8.
+//! The messages with which a full sync skips the rows that its receiver already has.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -23,22 +23,14 @@ struct Page {
 }
 
 impl ScanRound {
-    /// Joins neighbouring requests that have the same options. Returns `None` unless the messages are all scan requests.
-    pub fn join(messages: &[Box<PeerMessage>]) -> Option<Vec<Self>> {
-        let mut rounds: Vec<Self> = Vec::new();
-        for message in messages {
-            let Body::Scan { ticket, scan: ScanRequest { partition, after, limit, timeout_us, majority } } =
-                message.body
-            else {
-                return None;
-            };
-            let page = Page { ticket, partition, after, limit };
-            match rounds.last_mut().filter(|round| (round.timeout_us, round.majority) == (timeout_us, majority)) {
-                Some(round) => round.pages.push(page),
-                None => rounds.push(Self { timeout_us, majority, pages: vec![page] }),
-            }
-        }
-        (!rounds.is_empty()).then_some(rounds)
+    /// Starts a round with the options of `scan`, and no page.
+    pub fn like(scan: &ScanRequest) -> Self {
+        Self { timeout_us: scan.timeout_us, majority: scan.majority, pages: Vec::new() }
+    }
+
+    /// Adds a request that has the round's options.
+    pub fn push(&mut self, ticket: Ticket, ScanRequest { partition, after, limit, .. }: ScanRequest) {
+        self.pages.push(Page { ticket, partition, after, limit });
     }
 
     /// Returns the request for each page. The receiver's lanes need not divide the partitions as the sender's do.

@@ -138,6 +138,8 @@ pub(crate) struct Forwarded {
     pub expires_ms: u64,
     /// The nodes that have passed the command on or failed to run it.
     pub path: Vec<NodeId>,
+    /// The wall-clock time from which the command's TTL counts.
+    pub sender_ms: u64,
 }
 
 impl Forwarded {
@@ -152,7 +154,7 @@ impl Forwarded {
 /// A message about the serial commands of one partition.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum SerialBody {
-    /// Passes a command toward the leader, at cluster version 7.
+    /// Passes a command toward the leader.
     Forward(Forwarded),
     Answer {
         ticket: Ticket,
@@ -183,12 +185,7 @@ pub(crate) enum SerialBody {
     Pong,
     /// Reports that the sender's disk is nearly full. It takes the place of `Pong`, and also answers `Ask` and `Forward`.
     NoRoom,
-    /// Passes a command toward the leader, from cluster version 8 on. Its TTL counts from `sender_ms`.
-    DatedForward {
-        command: Forwarded,
-        sender_ms: u64,
-    },
-    /// Asks how far the receiver's vote and replica have come, for reads that the sender answers. Needs cluster version 8.
+    /// Asks how far the receiver's vote and replica have come, for reads that the sender answers.
     Survey {
         ticket: Ticket,
     },
@@ -202,10 +199,7 @@ pub(crate) enum SerialBody {
 impl SerialBody {
     /// Returns the command that the message passes on.
     pub fn forwarded(&self) -> Option<&Forwarded> {
-        match self {
-            Self::Forward(command) | Self::DatedForward { command, .. } => Some(command),
-            _ => None,
-        }
+        if let Self::Forward(command) = self { Some(command) } else { None }
     }
 
     pub fn is_forward(&self) -> bool {

@@ -1,9 +1,10 @@
-//! One type for everything that a shard sends to the shard of another node. `peer_frame` chooses the frame for each kind.
+//! One type for everything that a shard sends to the shard of another node.
 
 use serde::Serialize;
 
 use super::control::{HandoverBody, HandoverMessage};
 use super::feed::{Answer, FeedBody};
+use super::forward::Extra;
 use super::forwarding::{Forwarding, ForwardingBody};
 use super::increments::Increments;
 use super::levels::{LevelBody, LevelMessage, ProbeReply};
@@ -72,8 +73,13 @@ impl Message {
     }
 
     #[inline]
+    pub fn level_message(&self) -> Option<&LevelMessage> {
+        if let Self::Level(message) = self { Some(message) } else { None }
+    }
+
+    #[inline]
     pub fn level(&self) -> Option<&LevelBody> {
-        if let Self::Level(message) = self { Some(&message.body) } else { None }
+        self.level_message().map(|message| &message.body)
     }
 
     /// Returns the results of [`Message::body`] and [`Message::level`], for modification.
@@ -100,31 +106,26 @@ impl Message {
     /// Returns the request that the message passes on to a coordinator.
     #[inline]
     pub fn forwarded(&self) -> Option<&Request> {
-        match (self.body(), self.level()) {
-            (Some(Body::Forward { request, .. }), _) => Some(request),
-            (_, Some(LevelBody::Forward { request, .. } | LevelBody::VouchedForward { request, .. })) => Some(request),
-            _ => None,
-        }
+        if let Body::Forward { request, .. } = self.body()? { Some(request) } else { None }
     }
 
     /// Returns the ticket of the request in [`Message::forwarded`].
     pub fn forward_ticket(&self) -> Option<Ticket> {
-        match (self.body(), self.level()) {
-            (Some(Body::Forward { ticket, .. }), _)
-            | (_, Some(LevelBody::Forward { ticket, .. } | LevelBody::VouchedForward { ticket, .. })) => Some(*ticket),
-            _ => None,
-        }
+        if let Body::Forward { ticket, .. } = self.body()? { Some(*ticket) } else { None }
+    }
+
+    /// Returns the bounds or the voucher of the request in [`Message::forwarded`].
+    #[inline]
+    pub fn forward_extra(&self) -> Option<&Extra> {
+        if let Body::Forward { extra, .. } = self.body()? { extra.as_deref() } else { None }
     }
 
     /// Returns the time that the sender has left for a forwarded request or a scan.
     #[inline]
     pub fn timeout_us(&mut self) -> Option<&mut u64> {
-        match self.bodies_mut() {
-            (Some(Body::Forward { request, .. }), _) => Some(&mut request.timeout_us),
-            (Some(Body::Scan { scan, .. }), _) => Some(&mut scan.timeout_us),
-            (_, Some(LevelBody::Forward { request, .. } | LevelBody::VouchedForward { request, .. })) => {
-                Some(&mut request.timeout_us)
-            }
+        match self.bodies_mut().0? {
+            Body::Forward { request, .. } => Some(&mut request.timeout_us),
+            Body::Scan { scan, .. } => Some(&mut scan.timeout_us),
             _ => None,
         }
     }
@@ -133,9 +134,7 @@ impl Message {
     #[inline]
     pub fn response(&self) -> Option<&Response> {
         match (self.body(), self.level()) {
-            (Some(Body::ForwardReply { response, .. }), _) | (_, Some(LevelBody::ForwardReply { response, .. })) => {
-                Some(response)
-            }
+            (Some(Body::ForwardReply { response, .. }), _) => Some(response),
             (_, Some(LevelBody::Serial(SerialBody::Answer { answer, .. }))) => Some(&answer.response),
             _ => None,
         }
@@ -167,7 +166,6 @@ impl Message {
                 // The pops of a bundle must be able to free space, so its replica drops only their stored replies and notes.
                 let is_reserved = |body: &Body| matches!(body, Body::Replicate { delta, .. } if delta.key.namespace == Namespace::RESERVED);
                 self.data_bodies().iter().any(|body| body.grows() && !is_reserved(body))
-                    || self.forwarded().is_some_and(|request| request.op.asks_for_room())
             }
             Self::Handover(message) => {
                 matches!(message.body, HandoverBody::Snapshot(SnapshotBody::Chunk(_)) | HandoverBody::DifferingRows(_))
@@ -199,19 +197,6 @@ impl Message {
                 let body = FeedBody::Surveyed { asked: partition, summary: None, other_lanes: Vec::new() };
                 Some(LevelMessage { partition: first, body: LevelBody::Feed { ticket, body } }.into())
             }
-            LevelBody::DecidedRead(body) => {
-                PeerMessage { partition, body: *body }.refused(name, refusal).map(Self::from)
-            }
-            LevelBody::VouchedForward { ticket, request, .. } => {
-                PeerMessage { partition, body: Body::Forward { ticket, request: *request } }
-                    .refused(name, refusal)
-                    .map(Self::from)
-            }
-            LevelBody::Forward { ticket, .. } => {
-                let response = Box::new(Response { result: Err(refusal.error(name)), receipt: Default::default() });
-                let body = LevelBody::ForwardReply { ticket, response, proof: Box::default() };
-                Some(LevelMessage { partition, body }.into())
-            }
             _ => None,
         }
     }
@@ -240,10 +225,9 @@ impl Message {
             return message.too_large(bytes_max).map(|error| **message = error).is_some();
         }
         let response = match self.bodies_mut().1 {
-            Some(
-                LevelBody::ForwardReply { response, .. }
-                | LevelBody::Forwarding(Forwarding { body: ForwardingBody::Reply { response, .. }, .. }),
-            ) => &mut **response,
+            Some(LevelBody::Forwarding(Forwarding { body: ForwardingBody::Reply { response, .. }, .. })) => {
+                &mut **response
+            }
             Some(LevelBody::Serial(SerialBody::Answer { answer, .. })) => &mut answer.response,
             _ => return false,
         };

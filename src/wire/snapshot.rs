@@ -1,4 +1,4 @@
-//! The messages with which a node copies a snapshot of a whole partition. They need cluster version 7.
+//! The messages with which a node copies a snapshot of a whole partition.
 //!
 //! Like all messages, they are encoded by position: a later release may only append variants.
 

@@ -1,4 +1,4 @@
-//! One message for all writes that a bundle sends to a node, and one for their acknowledgements. It needs cluster version 10.
+//! One message for all writes that a bundle sends to a node, and one for their acknowledgements.
 //!
 //! The receiver handles the message in one event, and so commits all of its writes or none. No queue, frame or lane splits it.
 

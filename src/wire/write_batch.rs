@@ -1,4 +1,4 @@
-//! One message for a batch's writes to an owner, and one for the acknowledgements that they share. Both need cluster version 9.
+//! One message for a batch's writes to an owner, and one for the acknowledgements that they share.
 //!
 //! Each write keeps a ticket, which it states as an offset from the batch's first. Any node may therefore answer a write with a
 //! `Body::ReplicateAck`, or take a [`Part`] out of the batch and treat it as a message of its own.
@@ -23,7 +23,7 @@ use crate::data::shared_bytes;
 /// The number of consecutive tickets that one message covers, and so its most writes.
 pub(crate) const WRITES_MAX: u8 = u128::BITS as u8;
 
-/// The bit of an offset that puts a write into the bundle of the write before it. It needs cluster version 10.
+/// The bit of an offset that puts a write into the bundle of the write before it.
 const CONTINUES: u8 = WRITES_MAX;
 
 type Writes = SmallVec<[Write; 2]>;
@@ -257,8 +257,8 @@ mod tests {
             [300, 301, 299, 305, 427, 428].map(|ticket: u16| batch.add(ticket.into(), Partition(ticket), &delta));
         assert_eq!(added, [true, true, false, true, true, false]);
         let sent = Message::from(LevelMessage { partition: Partition(300), body: LevelBody::Writes(batch) });
-        let frame = PeerFrame::of(MessageBatch { epoch: 1, messages: vec![sent.clone()], traced: Vec::new() }, 9);
-        let mut rest = PeerFrame::decode_shared(&frame.encode_for(9), usize::MAX).unwrap().into_batch().messages.pop();
+        let frame = PeerFrame::from(MessageBatch { epoch: 1, messages: vec![sent.clone()], traced: Vec::new() });
+        let mut rest = PeerFrame::decode_shared(&frame.encode(), usize::MAX).unwrap().into_batch().messages.pop();
         assert_eq!(rest, Some(sent));
         let mut lanes = Vec::new();
         while let Some(mut message) = rest {

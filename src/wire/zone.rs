@@ -1,6 +1,6 @@
 //! The messages by which a client's zone takes part in a request at `LocalQuorum` that an owner in another zone coordinates.
 //!
-//! They need cluster version 9, and are encoded by position. The *sender* is the node that has forwarded the request.
+//! They are encoded by position. The *sender* is the node that has forwarded the request.
 
 use serde::{Deserialize, Serialize};
 

@@ -9,15 +9,16 @@ use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::id::{Dot, Incarnation, Partition};
 use tidewater::data::mutation::{Delta, Mutation};
 use tidewater::data::op::{Key, Request};
-use tidewater::node::io::{Input, ShardOptions};
-use tidewater::node::replica::Turn;
-use tidewater::node::shard::{Shard, run_turn};
+use tidewater::node::bare_lane::{BareLane, Frame};
+use tidewater::node::io::ShardOptions;
+use tidewater::node::replica::Overlay;
+use tidewater::node::shard::Shard;
 use tidewater::ring::layout::Layout;
 use tidewater::ring::view::View;
 use tidewater::storage::{MemoryStore, Storage};
 use tidewater::wire::message::{Body, Kept, PeerMessage, Refusal, Role};
 
-use super::node::{Node, START, layout, set};
+use super::node::{self, START, layout, set};
 
 /// Offloading must send a bounded amount per batch, and must also work when the intended owner is up but refuses
 /// writes, as with a full disk.
@@ -40,7 +41,7 @@ fn check_offloading(is_up: bool) {
 
     let mut now = START;
     let options = ShardOptions { hint_bytes_max: HINT_BYTES_MAX, ..ShardOptions::new(here) };
-    let mut node = Node::start(options, view, 1, now);
+    let mut node = node::start(options, view, 1, now);
     for number in 1..10_000_u64 {
         let mutation = Mutation { dot: Dot { incarnation: Incarnation(9), counter: number }, effects: Vec::new() };
         let delta = Delta {
@@ -54,9 +55,13 @@ fn check_offloading(is_up: bool) {
         let role = Role::StandInFor(away);
         let body = Body::Replicate { ticket: number, delta: Arc::new(delta), role, sync: false };
         let partition = partitions[number as usize % partitions.len()];
-        let input = Input::Message { from: other, message: PeerMessage { partition, body } };
-        let said = node.turn(now, [input]).sends;
-        if said.iter().any(|(.., message)| matches!(message.body, Body::ReplicateAck { result: Err(_), .. })) {
+        let input = node.frame_from(other, PeerMessage { partition, body });
+        let said = node.run_batch(now, Vec::new(), vec![input]).unwrap().frames;
+        if said
+            .into_iter()
+            .flat_map(Frame::into_messages)
+            .any(|message| matches!(message.body, Body::ReplicateAck { result: Err(_), .. }))
+        {
             break;
         }
     }
@@ -70,21 +75,22 @@ fn check_offloading(is_up: bool) {
             now.wall_ms += 2_000;
         }
         let answers = if turn % 20 == 0 { std::mem::take(&mut acks) } else { Vec::new() };
-        let said = node.turn(now, answers).sends;
+        let frames = node.run_batch(now, Vec::new(), std::mem::take(&mut acks)).unwrap().frames;
+        let said = frames.into_iter().flat_map(|frame| std::iter::repeat(frame.to).zip(frame.into_messages()));
         let mut keys = BTreeSet::new();
-        for (to, _, PeerMessage { partition, body }) in said {
+        for (to, PeerMessage { partition, body }) in said {
             let Body::Replicate { ticket, delta, role: Role::OwnerOfHint, .. } = body else { continue };
             if to == away {
                 let result = Err(Refusal::Busy { cause: "the disk is nearly full".into() });
                 let body = Body::ReplicateAck { ticket, result };
-                acks.push(Input::Message { from: to, message: PeerMessage { partition, body } });
+                acks.push(node.frame_from(to, PeerMessage { partition, body }));
                 continue;
             }
             keys.insert(delta.key.bytes.clone());
             handed_over.insert(partition);
             let result = Ok(Kept { fsynced: true, newer: None, strays: None, counted: None });
             let body = Body::ReplicateAck { ticket, result };
-            acks.push(Input::Message { from: to, message: PeerMessage { partition, body } });
+            acks.push(node.frame_from(to, PeerMessage { partition, body }));
         }
         assert!(keys.len() < 60, "{} hints of 20 kB at once", keys.len());
     }
@@ -98,17 +104,17 @@ fn the_lag_of_a_peer_that_has_not_reported_is_unknown() {
     let layout = layout(&["n1", "n2"], 2);
     let me = layout.members[0].id;
     let (store, view) = (MemoryStore::default(), Arc::new(View::at_latest_version(layout.clone()).with_up(me, true)));
-    let start = |incarnation| {
-        let mut turn = Turn::new(&store as &dyn Storage);
+    let start = |incarnation, store: &MemoryStore| {
+        let mut turn = Overlay::new(store as &dyn Storage);
         Shard::start(ShardOptions::new(me), view.clone(), Incarnation(incarnation), START, &mut turn).unwrap()
     };
     let one = Consistency { write: Level::Count(1), ..Consistency::default() };
     let request = Request::new(Key::new(Bytes::from_static(b"k")), set("v"));
     let request = Request { consistency: one, ..request };
-    let input = Input::Request { ticket: 1, request, sole: true };
-    let out = run_turn(&mut start(1), START, &store, [input]).unwrap();
-    assert!(out.replies[0].1.result.is_ok(), "{out:?}");
-    let status = start(2).status();
+    let mut node = BareLane::new(start(1, &store), store);
+    let out = node.run_batch(START, vec![request], Vec::new()).unwrap();
+    out.responses().next().unwrap().result.as_ref().unwrap();
+    let status = start(2, &node.store).status();
     assert_eq!((status.log_entries, status.peer_lag.values().sum::<u64>()), (1, 0));
     assert!(status.unheard > 0);
 }
@@ -122,18 +128,17 @@ fn the_log_is_bounded_when_a_live_owner_accepts_no_writes() {
     let me = layout.members[0].id;
     let (view, mut now) = (View::at_latest_version(layout).all_up(), START);
     let options = ShardOptions { log_entries_max: LOG_ENTRIES_MAX, ..ShardOptions::new(me) };
-    let mut node = Node::start(options, view, 1, now);
+    let mut node = node::start(options, view, 1, now);
     for (many, is_kept) in [(2 * LOG_ENTRIES_MAX, true), (2, false)] {
         for number in 0..many {
             let one = Consistency { write: Level::Count(1), ..Consistency::default() };
             let request = Request::new(Key::new(format!("{number}")), set("v"));
-            let input = Input::Request { ticket: number, request: Request { consistency: one, ..request }, sole: true };
-            node.turn(now, [input]);
+            node.run_batch(now, vec![Request { consistency: one, ..request }], Vec::new()).unwrap();
         }
         for _ in 0..60 {
             now.mono_us += 1_000_000;
             now.wall_ms += 1_000;
-            node.turn(now, None);
+            node.run_batch(now, Vec::new(), Vec::new()).unwrap();
         }
         assert_eq!(node.shard.status().log_entries > 0, is_kept, "{}", node.shard.status().log_entries);
     }

@@ -7,12 +7,11 @@ use proptest::prelude::*;
 use tidewater::data::clock::Now;
 use tidewater::data::id::OpId;
 use tidewater::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, RequestError, SetExpiry};
-use tidewater::node::io::{Input, ShardOptions};
-use tidewater::node::shard::{Shard, run_turn};
+use tidewater::node::io::ShardOptions;
 use tidewater::ring::view::View;
 use tidewater::sim::load::{self, SiblingsRead};
 use tidewater::sim::random::Random;
-use tidewater::storage::{MemoryStore, Space, Storage};
+use tidewater::storage::{Space, Storage};
 
 use super::model::Model;
 use super::node::{self, START, layout};
@@ -21,8 +20,7 @@ const NEVER_US: u64 = u64::MAX >> 1;
 
 /// A cluster of one node.
 struct Node {
-    shard: Shard,
-    store: MemoryStore,
+    lane: node::Node,
     random: Random,
     read: SiblingsRead,
     now: Now,
@@ -36,19 +34,20 @@ impl Node {
         let options =
             ShardOptions { settle_us: 100_000, collect_rest_us, op_id_window_ms: 2_000, ..ShardOptions::new(id) };
         let op_id_window_ms = options.op_id_window_ms;
-        let node::Node { shard, store } = node::Node::start(options, view, 1, now);
+        let mut lane = node::start(options, view, 1, now);
+        lane.are_requests_sole = false;
         let (random, read) = (Random::new(seed), SiblingsRead::new());
-        Self { shard, store, random, read, now, op_id_window_ms }
+        Self { lane, random, read, now, op_id_window_ms }
     }
 
     /// Advances time by `for_us`, running the shard's timers as they fall due.
     fn advance(&mut self, for_us: u64) {
         let until_us = self.now.mono_us + for_us;
         while self.now.mono_us < until_us {
-            let next_us = self.shard.poll_timeout().max(self.now.mono_us + 1_000).min(until_us);
+            let next_us = self.lane.shard.poll_timeout().max(self.now.mono_us + 1_000).min(until_us);
             self.now.wall_ms += (next_us / 1_000) - self.now.mono_us / 1_000;
             self.now.mono_us = next_us;
-            run_turn(&mut self.shard, self.now, &self.store, []).unwrap();
+            self.lane.run_batch(self.now, Vec::new(), Vec::new()).unwrap();
         }
     }
 
@@ -75,10 +74,9 @@ impl Node {
         }
         let fresh = Request::new(key.clone(), op.clone());
         let op_id = Some(OpId::new(self.now.wall_ms, [number as u8; 10]));
-        let input = Input::Request { ticket: number, request: Request { op_id, fresh: true, ..fresh }, sole: false };
-        let mut out = run_turn(&mut self.shard, self.now, &self.store, [input]).unwrap();
-        assert_eq!(out.replies.len(), 1, "answered at once");
-        let mut result = out.replies.remove(0).1.result;
+        let out = self.lane.run_batch(self.now, vec![Request { op_id, fresh: true, ..fresh }], Vec::new()).unwrap();
+        assert_eq!(out.responses().count(), 1, "answered at once");
+        let mut result = out.responses().next().unwrap().result.clone();
         if let Ok(reply) = &mut result {
             load::remember(&mut self.read, &key, reply);
             // The collector's own removals use up dots, so the context tokens of the two nodes differ.
@@ -108,13 +106,13 @@ fn many_keys_that_expire_together_are_collected_quickly() {
         let ends = Op::SetDeadline { at_ms: Some(at_ms), condition: DeadlineCondition::Always };
         for op in [op, ends] {
             let request = Request::new(Key::new(number.to_string()), op);
-            let input = Input::Request { ticket: number, request, sole: false };
-            run_turn(&mut node.shard, node.now, &node.store, [input]).unwrap();
+            node.lane.run_batch(node.now, vec![request], Vec::new()).unwrap();
         }
     }
     node.advance(60_000_000);
     let mut rows = 0;
-    node.store
+    node.lane
+        .store
         .scan(Space::Rows, &[], &[0xff; 12], &mut |_, _| {
             rows += 1;
             true
@@ -141,6 +139,6 @@ proptest! {
             prop_assert!(checked.is_ok(), "{}, after\n{}", checked.unwrap_err().1, history.join("\n"));
         }
         drops.advance(drops.op_id_window_ms * 1_000 + 200_000_000);
-        prop_assert_eq!(drops.shard.status().garbage, 0);
+        prop_assert_eq!(drops.lane.shard.status().garbage, 0);
     }
 }

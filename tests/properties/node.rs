@@ -1,13 +1,14 @@
-//! One shard with an in-memory store, driven through the released `Input` and `Outbox`.
+//! One shard with an in-memory store.
 
 use std::sync::Arc;
 
 use tidewater::data::clock::Now;
 use tidewater::data::id::{Incarnation, NodeId};
 use tidewater::data::op::{Condition, Op, SetExpiry};
-use tidewater::node::io::{Input, Outbox, ShardOptions};
-use tidewater::node::replica::Turn;
-use tidewater::node::shard::{Shard, run_turn};
+use tidewater::node::bare_lane::BareLane;
+use tidewater::node::io::ShardOptions;
+use tidewater::node::replica::Overlay;
+use tidewater::node::shard::Shard;
 use tidewater::ring::layout::{Layout, Member};
 use tidewater::ring::view::View;
 use tidewater::storage::MemoryStore;
@@ -15,23 +16,13 @@ use tidewater::storage::MemoryStore;
 /// The time at which every test starts.
 pub const START: Now = Now { wall_ms: 1_800_000_000_000, mono_us: 10_000_000 };
 
-pub struct Node {
-    pub shard: Shard,
-    pub store: MemoryStore,
-}
+pub type Node = BareLane<MemoryStore>;
 
-impl Node {
-    /// Starts a node with an empty store. The node has not bootstrapped yet.
-    pub fn start(options: ShardOptions, view: View, incarnation: u64, now: Now) -> Self {
-        let store = MemoryStore::default();
-        let shard = Shard::start(options, Arc::new(view), Incarnation(incarnation), now, &mut Turn::new(&store));
-        Self { shard: shard.unwrap(), store }
-    }
-
-    /// Runs one batch. Without inputs, the node only runs its due timers.
-    pub fn turn(&mut self, now: Now, inputs: impl IntoIterator<Item = Input>) -> Outbox {
-        run_turn(&mut self.shard, now, &self.store, inputs).unwrap()
-    }
+/// Starts a node with an empty store. The node has not bootstrapped yet.
+pub fn start(options: ShardOptions, view: View, incarnation: u64, now: Now) -> Node {
+    let store = MemoryStore::default();
+    let shard = Shard::start(options, Arc::new(view), Incarnation(incarnation), now, &mut Overlay::new(&store));
+    BareLane::new(shard.unwrap(), store)
 }
 
 pub fn layout(names: &[&str], replicas: u8) -> Arc<Layout> {

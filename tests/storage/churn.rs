@@ -12,9 +12,10 @@ use tidewater::data::clock::Now;
 use tidewater::data::decimal::Decimal;
 use tidewater::data::id::{Incarnation, NodeId, OpId, Partition};
 use tidewater::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, ScanRequest, SetExpiry};
-use tidewater::node::io::{Input, Outbox, ShardOptions};
-use tidewater::node::replica::Turn;
-use tidewater::node::shard::{Shard, run_turn};
+use tidewater::node::bare_lane::{BareLane, Output};
+use tidewater::node::io::ShardOptions;
+use tidewater::node::replica::Overlay;
+use tidewater::node::shard::Shard;
 use tidewater::ring::layout::{Layout, Member};
 use tidewater::ring::view::View;
 use tidewater::storage::{Batch, RocksOptions, RocksStore, Space, Storage};
@@ -28,8 +29,7 @@ const ROUNDS: usize = 3;
 const GC_MS: u64 = 150_000;
 
 struct Node {
-    shard: Shard,
-    store: RocksStore,
+    lane: BareLane<RocksStore>,
     now: Now,
     requests: u64,
     _directory: tempfile::TempDir,
@@ -47,15 +47,18 @@ impl Node {
         // Without the object cache, every read reaches the store.
         let options = ShardOptions { objects_bytes: 0, op_id_window_ms: 30_000, ..ShardOptions::new(id) };
         let now = Now { wall_ms: 1_800_000_000_000, mono_us: 10_000_000 };
-        let shard = Shard::start(options, view, Incarnation(1), now, &mut Turn::new(&store as &dyn Storage)).unwrap();
-        let mut node = Self { shard, store, now, requests: 0, _directory: directory };
+        let shard =
+            Shard::start(options, view, Incarnation(1), now, &mut Overlay::new(&store as &dyn Storage)).unwrap();
+        let mut lane = BareLane::new(shard, store);
+        lane.are_requests_sole = false;
+        let mut node = Self { lane, now, requests: 0, _directory: directory };
         node.advance(3_000);
         node
     }
 
-    fn step(&mut self, ms: u64, input: Option<Input>) -> Outbox {
+    fn step(&mut self, ms: u64, request: Option<Request>) -> Output {
         self.now = Now { wall_ms: self.now.wall_ms + ms, mono_us: self.now.mono_us + 1_000 * ms };
-        run_turn(&mut self.shard, self.now, &self.store, input).unwrap()
+        self.lane.run_batch(self.now, Vec::from_iter(request), Vec::new()).unwrap()
     }
 
     fn advance(&mut self, ms: u64) {
@@ -70,8 +73,7 @@ impl Node {
         unique[..8].copy_from_slice(&self.requests.to_be_bytes());
         let op_id = Some(OpId::new(self.now.wall_ms, unique));
         let request = Request { op_id, fresh: true, ..Request::new(Key::new(key.to_owned()), op) };
-        let input = Input::Request { ticket: self.requests, request, sole: false };
-        self.step(1, Some(input)).replies.pop().expect("a single node replies at once").1.result.unwrap()
+        self.step(1, Some(request)).responses().next().expect("a single node replies at once").result.clone().unwrap()
     }
 
     fn set(&mut self, key: &str, expiry: SetExpiry) {
@@ -82,7 +84,7 @@ impl Node {
     fn count_keys(&mut self) -> usize {
         let scan =
             ScanRequest { partition: Partition(0), after: None, limit: 10_000, timeout_us: 1_000_000, majority: true };
-        let page = self.step(0, Some(Input::Scan { ticket: 0, scan })).pages.pop().expect("a page").1.unwrap();
+        let page = self.lane.run_scan(self.now, scan).unwrap().pages.pop().expect("a page").unwrap();
         assert_eq!(page.next, None);
         page.keys.len()
     }
@@ -95,7 +97,7 @@ impl Node {
                 live += 1;
                 true
             };
-            self.store.scan(Space::Rows, b"", b"\xff", &mut count).unwrap();
+            self.lane.store.scan(Space::Rows, b"", b"\xff", &mut count).unwrap();
         });
         all - live
     }

@@ -18,7 +18,7 @@ use tidewater::data::row::{Generation, Register, Row, merge};
 use tidewater::node::bare_lane::{BareLane, Frame, Output};
 use tidewater::node::io::ShardOptions;
 use tidewater::node::membership::{Membership, SwimOptions};
-use tidewater::node::replica::Turn;
+use tidewater::node::replica::Overlay;
 use tidewater::node::shard::Shard;
 use tidewater::ring::layout::{Layout, Member};
 use tidewater::ring::slot;
@@ -229,7 +229,7 @@ impl<S: Storage> Trio<S> {
         let mut nodes = Vec::new();
         for (number, member) in view.layout.members.iter().enumerate() {
             let store = store();
-            let mut turn = Turn::new(&store);
+            let mut turn = Overlay::new(&store);
             let options = ShardOptions { objects_bytes: 32 << 20, ..ShardOptions::new(member.id) };
             let incarnation = Incarnation(mix64(number as u64 + 1));
             let shard = Shard::start(options, view.clone(), incarnation, now, &mut turn).expect("a sound store");
@@ -317,7 +317,10 @@ fn time_turns<S: Storage>(trio: &mut Trio<S>) -> [f64; 6] {
             if !frames.is_empty() {
                 let mut output = clocked(trio, 1, other, Vec::new(), frames);
                 let replies = trio.take_for(0, &mut output.frames);
-                answered += clocked(trio, 2, 0, Vec::new(), replies).answered;
+                answered += clocked(trio, 2, 0, Vec::new(), replies)
+                    .responses()
+                    .filter(|response| response.result.is_ok())
+                    .count();
             }
         }
         assert_eq!(answered, TURN, "every request succeeds in one round trip");

@@ -174,10 +174,8 @@ impl Admission {
     /// If `message`, sent to the peer `to`, answers a read by that peer, releases the reply bytes reserved for the
     /// read. Returns false if it answers no such read.
     pub(super) fn finish_peer_read(&mut self, to: NodeId, message: &Message) -> bool {
-        let ticket = match (message.body(), message.level()) {
-            (Some(Body::ForwardReply { ticket, .. } | Body::ReadReply { ticket, .. }), _)
-            | (_, Some(LevelBody::ForwardReply { ticket, .. })) => ticket,
-            _ => return false,
+        let Some(Body::ForwardReply { ticket, .. } | Body::ReadReply { ticket, .. }) = message.body() else {
+            return false;
         };
         let Some((read, _)) = self.peer_reads.remove(&(to, *ticket)) else { return false };
         self.finish_read(read, reply_payload_bytes(message));
@@ -598,11 +596,9 @@ impl Lane {
 /// coordinator has already reserved the reply bytes.
 #[inline]
 fn peer_read(message: &Message) -> Option<(Ticket, u64)> {
-    match (message.body(), message.level()) {
-        (Some(Body::Forward { ticket, .. }), _) | (_, Some(LevelBody::Forward { ticket, .. })) => {
-            Some((*ticket, request_fingerprint(message.forwarded()?)?))
-        }
-        (Some(Body::Read { ticket, key, scope, digest: None, .. }), _) => {
+    match message.body()? {
+        Body::Forward { ticket, request, .. } => Some((*ticket, request_fingerprint(request)?)),
+        Body::Read { ticket, key, scope, digest: None, .. } => {
             Some((*ticket, fingerprint(key, (true, discriminant(scope)))))
         }
         _ => None,
@@ -630,7 +626,7 @@ mod tests {
     use crate::wire::message::PeerMessage;
 
     fn forward(key: &'static str, op: Op) -> Message {
-        let body = Body::Forward { ticket: 7, request: Request::new(Key::new(key), op) };
+        let body = Body::Forward { ticket: 7, extra: None, request: Request::new(Key::new(key), op) };
         PeerMessage { partition: Partition(0), body }.into()
     }
 

@@ -611,6 +611,3 @@ impl Lane {
         self.next
     }
 }
-
-#[doc(hidden)]
-pub use crate::host::shared::LaneShared as Common;

@@ -128,11 +128,9 @@ impl Lane {
     /// Sends one frame. If it is too large, each of its messages goes to `retries` in a frame of its own. A reply that
     /// is too large by itself is replaced there by a size error.
     fn send_frame(&mut self, Frame { to, route, mut batch, .. }: Frame, retries: &mut VecDeque<Frame>) {
-        let traced = self.observer.as_mut().and_then(|observer| observer.send(to, &batch.messages));
-        // A node of the first release would drop a frame that carries trace contexts.
-        batch.traced = traced.filter(|_| self.shared.peers.control_link(to).is_some()).unwrap_or_default();
-        let version = self.core.shard.view().version();
-        let frame = PeerFrame::of(batch, version);
+        batch.traced =
+            self.observer.as_mut().and_then(|observer| observer.send(to, &batch.messages)).unwrap_or_default();
+        let frame = PeerFrame::from(batch);
         let encoded = self.core.encode(&frame);
         let Err(error) = self.shared.peers.send_all_on(to, route, std::slice::from_ref(&encoded)).1 else {
             return self.count_sent(route, &frame, encoded.len());
@@ -167,26 +165,19 @@ impl Lane {
     }
 }
 
-/// Returns the latest frame that `message` may join. The kinds of message have separate frames, so a message can overtake
-/// others. A read, a reply or a round must stay behind the batch's earlier writes, or their receiver would seem to lack them.
-/// A write must stay behind its marker and its stored reply.
+/// Returns the latest frame of a stream, if `message` may join it. No message overtakes another: a read, a reply or a round must
+/// stay behind the batch's earlier writes, or their receiver would seem to lack them. A write must stay behind its marker and its
+/// stored reply.
 fn open_frame<'a>(
     frames: &'a mut VecDeque<Frame>,
     (to, route): (NodeId, Route),
     epoch: u64,
     message: &Message,
 ) -> Option<&'a mut Frame> {
-    for frame in frames.iter_mut().rev().filter(|frame| frame.to == to && frame.route == route) {
-        if frame.batch.takes(epoch, message) {
-            return Some(frame);
-        }
-        if matches!(frame.batch.messages.first(), Some(Message::Level(_)))
-            || matches!(message.level(), Some(LevelBody::Round { .. } | LevelBody::Writes(_) | LevelBody::Together(_)))
-        {
-            break;
-        }
-    }
-    None
+    frames
+        .iter_mut()
+        .rfind(|frame| frame.to == to && frame.route == route)
+        .filter(|frame| frame.batch.takes(epoch, message))
 }
 
 /// Replaces the reply to a read by a refusal from the node called `name`.
@@ -195,7 +186,7 @@ fn replace_by_refusal(name: &str, message: &mut Message) {
         (Some(Body::ReadReply { result, .. }), _) => {
             *result = Err(Refusal::Busy { cause: TOO_MANY_LARGE_READS.into() });
         }
-        (Some(Body::ForwardReply { response, .. }), _) | (_, Some(LevelBody::ForwardReply { response, .. })) => {
+        (Some(Body::ForwardReply { response, .. }), _) => {
             let result = Err(RequestError::Overloaded(format!("{name}: {TOO_MANY_LARGE_READS}")));
             **response = Response { result, receipt: Default::default() };
         }
@@ -267,7 +258,7 @@ pub(crate) fn encoded_size(message: &Message) -> usize {
     let reply_size = || 1024 + reply_payload_bytes(message).unwrap_or(0);
     let Some(body) = message.body() else {
         let command = message.serial().and_then(SerialBody::forwarded).and_then(Forwarded::request);
-        return match (command.or(message.forwarded()), message.serial()) {
+        return match (command, message.serial()) {
             (Some(request), _) => 1024 + request.op.payload_bytes(),
             (_, Some(SerialBody::Ask { question: Question::Accept { proposal, .. }, .. })) => {
                 1024 + proposal.deltas.iter().map(|delta| delta.bytes()).sum::<usize>()
@@ -278,7 +269,10 @@ pub(crate) fn encoded_size(message: &Message) -> usize {
     match body {
         Body::Replicate { delta, .. } => 64 + delta.bytes(),
         Body::ReadReply { .. } | Body::ForwardReply { .. } => reply_size(),
-        Body::Forward { request, .. } => 128 + request.key.bytes.len() + request.op.payload_bytes(),
+        Body::Forward { request, extra, .. } => {
+            let fixed = if extra.is_some() { 1024 } else { 128 };
+            fixed + request.key.bytes.len() + request.op.payload_bytes()
+        }
         Body::Repair { .. } => 1024,
         Body::Scan { .. } => 48,
         Body::AskTallied { op_ids, .. } => 64 + 17 * op_ids.len(),
@@ -302,23 +296,23 @@ mod tests {
     use crate::wire::write_batch::WriteBatch;
 
     fn forward(partition: u16) -> Message {
-        let body = Body::Forward { ticket: 7, request: Request::new(Key::new("k".repeat(100)), Op::Get) };
+        let body = Body::Forward { ticket: 7, extra: None, request: Request::new(Key::new("k".repeat(100)), Op::Get) };
         PeerMessage { partition: Partition(partition), body }.into()
     }
 
-    /// Returns true if `message` may join a frame, given the first message of each.
-    fn joins(firsts: &[&Message], message: &Message) -> bool {
+    /// Returns the position of the frame that `message` joins, given the first message of each.
+    fn joined(firsts: &[&Message], message: &Message) -> Option<usize> {
         let (to, route, mut frames) = (NodeId(1), Route::Class(Class::Foreground), VecDeque::new());
-        for first in firsts {
+        for (at, first) in firsts.iter().enumerate() {
             let batch = MessageBatch { epoch: 1, messages: vec![Message::clone(first)], traced: Vec::new() };
-            frames.push_back(Frame { to, route, batch, bytes: 0 });
+            frames.push_back(Frame { to, route, batch, bytes: at });
         }
-        open_frame(&mut frames, (to, route), 1, message).is_some()
+        open_frame(&mut frames, (to, route), 1, message).map(|frame| frame.bytes)
     }
 
     #[test]
     fn the_forwards_of_a_full_call_share_one_frame() {
-        assert!((1..256).all(|partition| joins(&[&forward(0)], &forward(partition))));
+        assert!((1..256).all(|partition| joined(&[&forward(0)], &forward(partition)) == Some(0)));
         assert!(256 * encoded_size(&forward(0)) <= FRAME_MESSAGES_BYTES);
     }
 
@@ -329,8 +323,10 @@ mod tests {
         let [writes, round] = [LevelBody::Writes(WriteBatch::new(1)), round]
             .map(|body| Message::from(LevelMessage { partition: Partition(0), body }));
         let data = forward(0);
-        assert!(!joins(&[&data, &writes], &data) && !joins(&[&writes, &data], &round));
-        assert!(!joins(&[&round, &data], &writes));
-        assert!(joins(&[&data, &writes, &data], &data) && joins(&[&data, &writes], &round));
+        for message in [&data, &writes, &round] {
+            for firsts in [[&data, &writes], [&writes, &data], [&round, &data]] {
+                assert_eq!(joined(&firsts, message), Some(1));
+            }
+        }
     }
 }

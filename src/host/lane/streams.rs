@@ -144,7 +144,7 @@ mod tests {
     fn a_large_write_takes_only_the_writes_of_its_batch_and_partition_along() {
         let forward = |bytes| {
             let request = Request::new(Key::new("k"), Op::SetAdd { members: vec![vec![0; bytes].into()] });
-            data(0, Body::Forward { ticket: 7, request })
+            data(0, Body::Forward { ticket: 7, extra: None, request })
         };
         assert_eq!(routes([write(0, 1), large(), shared(&[0, 0]), forward(LARGE_BYTES)]), [LARGE; 4]);
         assert_eq!(routes([shared(&[1, 0, 2]), write(2, 1), large()]), [SMALL, LARGE, SMALL, LARGE]);

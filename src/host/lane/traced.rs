@@ -46,16 +46,12 @@ impl<'a> Asked<'a> {
         let body = match message {
             Message::Data { message, .. } => &message.body,
             Message::Level(message) => match &message.body {
-                LevelBody::DecidedRead(body) => body,
                 LevelBody::Together(together) => together.bodies.last()?,
                 LevelBody::Round { probe, .. } => {
                     return Some(Self {
                         probed: &probe.digests,
                         ..asked(probe.round, None, None, ("read", "replica read"))
                     });
-                }
-                LevelBody::Forward { ticket, request, .. } | LevelBody::VouchedForward { ticket, request, .. } => {
-                    return Some(forward(*ticket, request));
                 }
                 LevelBody::Serial(SerialBody::Ask { round, .. }) => {
                     return Some(asked(round_ticket(round), None, None, ("poll", "vote")));
@@ -78,7 +74,7 @@ impl<'a> Asked<'a> {
             Body::Replicate { ticket, delta, .. } => asked(*ticket, Some(&delta.key), delta.op_id, write),
             Body::Repair { ticket: Some(ticket), key, .. } => asked(*ticket, Some(key), None, write),
             Body::Read { ticket, key, op_id, .. } => asked(*ticket, Some(key), *op_id, ("read", "replica read")),
-            Body::Forward { ticket, request } => forward(*ticket, request),
+            Body::Forward { ticket, request, .. } => forward(*ticket, request),
             _ => return None,
         })
     }
@@ -104,7 +100,6 @@ impl<'a> Outcome<'a> {
         if let (Message::Level(message), None) = (message, message.main_body()) {
             return Some(match &message.body {
                 LevelBody::RoundReply { reply, .. } => (reply.round, Self::Read { rows: "contexts compared" }),
-                LevelBody::ForwardReply { ticket, response, .. } => (*ticket, Self::Response(response)),
                 LevelBody::Serial(SerialBody::Answer { ticket, answer }) => {
                     (ticket ^ SERIAL_TICKET, Self::Response(&answer.response))
                 }
@@ -119,7 +114,7 @@ impl<'a> Outcome<'a> {
             });
         }
         Some(match message.main_body()? {
-            Body::ForwardReply { ticket, response } => (*ticket, Self::Response(response)),
+            Body::ForwardReply { ticket, response, .. } => (*ticket, Self::Response(response)),
             Body::ReplicateAck { ticket, result: Ok(kept) } => (*ticket, Self::Stored { fsynced: kept.fsynced }),
             Body::ReadReply { ticket, result: Ok(reading) } => {
                 let rows = match reading.rows {

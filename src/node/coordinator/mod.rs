@@ -90,21 +90,6 @@ pub(crate) use life::Lifecycle;
 pub(crate) use life::admit::{Attachment, check_op_id};
 pub(crate) use unit::lock::{LOCK_TIMEOUT_US, waited_too_long};
 
-pub use super::released::CoordinatorContext;
-#[doc(hidden)]
-pub use CoordinatorContext as Desk;
-
-// The released paths of modules in the subfolders.
-#[doc(hidden)]
-pub use read::merge;
-#[doc(hidden)]
-pub use write::provisional;
-
-#[doc(hidden)]
-pub mod leaning {
-    pub use super::write::provisional::ProvisionalWrites as Leaning;
-}
-
 /// The maximum number of times that one write is replicated again, either with a later timestamp or to correct which
 /// expiry of its key applies to it.
 const ROUNDS_MAX: u8 = 5;
@@ -120,8 +105,6 @@ const OP_ID_AHEAD_MS: u64 = 1_000;
 
 /// The time that a node needs after a stall to read and decrypt the messages that arrived during the stall.
 pub(crate) const STALL_RECOVERY_US: u64 = 100_000;
-#[doc(hidden)]
-pub const HEARS_US: u64 = STALL_RECOVERY_US;
 
 /// A timer that fires this late shows that the node was stalled: its process was stopped, or its machine was suspended.
 const STALL_US: u64 = 100_000;
@@ -152,7 +135,7 @@ pub struct Coordinator {
     requests: Requests,
     light_writes: LightWrites,
     pub(super) peers: Health,
-    /// The provisional writes (`write::provisional`), under their released name.
+    /// The provisional writes (`write::provisional`).
     pub leaning: ProvisionalWrites,
     pub(super) freshness: Freshness,
     pub(super) level_counts: LevelCounts,

@@ -16,14 +16,6 @@ pub use crate::node::types::traces::Traces;
 use crate::wire::carriers::op::Decoded;
 use crate::wire::message::Scope;
 
-#[doc(hidden)]
-pub use {TargetGeneration as Joins, needs_pre_read as gathers};
-
-#[doc(hidden)]
-pub fn floor(path: &Path, row: &Row) -> Option<Effect> {
-    Effect::reset(path, row)
-}
-
 pub(crate) fn needs(op: &Op) -> Needs {
     Decoded::new(op).operation(op).needs()
 }

@@ -10,14 +10,13 @@ use crate::data::terms::Proof;
 use crate::node::effects::Effects;
 use crate::node::io::Traffic;
 use crate::ring::view::View;
-use crate::wire::levels::LevelBody;
 use crate::wire::message::{Body, PeerMessage};
 
 pub(super) fn push_answer(out: &mut Effects, origin: Origin, partition: Partition, response: Response) {
     match origin {
         Origin::Door { ticket, .. } => out.answer(ticket, response, None),
         Origin::Peer { node, ticket } => {
-            let body = Body::ForwardReply { ticket, response: Box::new(response) };
+            let body = Body::ForwardReply { ticket, response: Box::new(response), proof: None };
             out.send(node, Traffic::Foreground, PeerMessage { partition, body });
         }
         Origin::Scan { ticket, place } => {
@@ -49,8 +48,8 @@ pub(super) fn push_proven(
     // These errors promise that the request was not applied, which an unanswered forward leaves in doubt.
     proof.error.take_if(|error| response.result != Err(error.clone().into()));
     if let Origin::Peer { node, ticket } = origin {
-        let body = LevelBody::ForwardReply { ticket, response: Box::new(response), proof: Box::new(proof) };
-        return cx.out.send_level(node, partition, body);
+        let body = Body::ForwardReply { ticket, response: Box::new(response), proof: Some(Box::new(proof)) };
+        return cx.out.send(node, Traffic::Foreground, PeerMessage { partition, body });
     }
     if let Origin::Door { ticket, .. } = origin {
         return cx.out.answer(ticket, response, Some(proof));

@@ -6,7 +6,6 @@ use super::confirm::bounds::Bounded;
 use super::confirm::confirmation::{Confirmation, Confirmed};
 use super::context::RequestContext;
 use super::forwarding::attempt::Attempt;
-use super::forwarding::has_leases;
 use super::forwarding::inquiry::Inquiry;
 use super::forwarding::lease::Lease;
 use super::lower_level::LowerLevel;
@@ -295,10 +294,10 @@ impl InFlightRequest {
     }
 }
 
-/// Returns true if the first owner coordinates all writes at this level. Without leases, a forwarded addition could run twice.
+/// Returns true if the first owner coordinates all writes at this level.
 #[inline]
 pub(super) fn orders_writes(cx: &RequestContext, level: Level) -> bool {
-    level.is_majority_of(cx.view.owner_count() as u8) && has_leases(cx) && cx.replica.incarnation != Incarnation::SERIAL
+    level.is_majority_of(cx.view.owner_count() as u8) && cx.replica.incarnation != Incarnation::SERIAL
 }
 
 /// Even a request with a short timeout waits this long for a responsive node before it asks a fallback node.

@@ -11,7 +11,6 @@ use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Traffic;
 use crate::node::shortcuts::Shortcut;
-use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, PeerMessage, RepairRow, Role, Ticket};
 use crate::wire::write_batch::{EncodedDelta, WRITES_MAX};
@@ -101,8 +100,7 @@ pub(super) fn spread(cx: &mut RequestContext, running: &InFlightRequest, delta: 
 
 /// Encodes a write once for all owners, if it may share their messages. A full batch stays well below the limit for messages.
 pub(super) fn encode_for_batch(cx: &mut RequestContext, delta: &Arc<Delta>) -> Option<EncodedDelta> {
-    let may_join = cx.view.has(Capability::SharedMessages)
-        && cx.view.owner_count() > 1
+    let may_join = cx.view.owner_count() > 1
         && cx.replica.incarnation != Incarnation::SERIAL
         && delta.bytes() <= BATCHED_BYTES_MAX.min(cx.options.message_bytes_max / (4 * usize::from(WRITES_MAX)))
         && cx.replica.shortcuts.allows(Shortcut::BatchedWrite);

@@ -5,7 +5,6 @@
 use smallvec::SmallVec;
 
 use super::context::RequestContext;
-use super::forwarding::has_leases;
 use super::request::InFlightRequest;
 use crate::data::consistency::Level;
 use crate::data::id::NodeId;
@@ -37,7 +36,6 @@ impl InFlightRequest {
     pub(super) fn takes_zone_vouchers(&self, cx: &RequestContext, coordinator: NodeId) -> bool {
         self.request.consistency.stays_in_zone()
             && cx.view.zone_of(coordinator) != self.zone(cx)
-            && has_leases(cx)
             && !cx.view.has_other_layouts()
             && self.request.fresh
             && (self.is_sole() || self.lease.is_exclusive)

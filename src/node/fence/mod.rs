@@ -23,13 +23,10 @@
 //!                                               has not caught up with `node` since
 //! ```
 
-mod in_rounds;
-
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::data::collect::CollectTree;
 use crate::data::id::{NodeId, StoreId};
-use crate::ring::capability::Capability;
 use crate::ring::view::View;
 use crate::storage::{Batch, Space, Storage, StoreError};
 use crate::wire::message::Fence;
@@ -234,13 +231,17 @@ impl Fences {
         self.fenced.get(&node).is_some_and(|stores| stores.contains(&store))
     }
 
-    /// Returns the down members that a garbage-collection round may proceed without: those already fenced (excluded for
-    /// being down too long) and, unless the cluster record decides that, those now due to be fenced.
-    pub fn without(&self, overlay: &Overlay, view: &View, me: NodeId, now_us: u64) -> Result<Vec<Fence>, StoreError> {
-        self.dispensable(view, me, |Fence { node, .. }| {
-            let is_due = !view.has(Capability::RecordedFences) && self.downtime_us(node, now_us) >= self.horizon_us;
-            Ok(is_due && self.is_safe_to_fence(overlay, view, node)?)
-        })
+    /// Returns the down members that are fenced. A garbage-collection round proceeds without them.
+    pub fn without(&self, view: &View, me: NodeId) -> Vec<Fence> {
+        let down = view.peers_of(me).map(|member| member.id).filter(|node| !view.is_up(*node));
+        down.filter_map(|node| self.fence_of(view, node)).collect()
+    }
+
+    /// Returns the fence that excludes a member, if there is one.
+    fn fence_of(&self, view: &View, node: NodeId) -> Option<Fence> {
+        let known = Some(self.store_of(view, node)).filter(|store| *store != StoreId::default());
+        let store = known.or_else(|| self.fenced.get(&node)?.last().copied()).unwrap_or_default();
+        self.is_fenced(view, node).then_some(Fence { node, store })
     }
 
     /// Returns the down members that are fenced, and those that the cluster record may fence as far as this shard is concerned.
@@ -252,37 +253,22 @@ impl Fences {
         now_us: u64,
         settle_us: u64,
     ) -> Result<Vec<Fence>, StoreError> {
-        self.dispensable(view, me, |fence| {
-            let is_due = self.recorded.get(&fence.node).is_some_and(|(downtime_us, _)| *downtime_us >= self.horizon_us);
-            Ok(is_due && self.may_be_fenced(overlay, view, fence, now_us, settle_us)?)
-        })
-    }
-
-    /// Returns the down members that are fenced, and those whose known store `is_due`.
-    fn dispensable(
-        &self,
-        view: &View,
-        me: NodeId,
-        is_due: impl Fn(Fence) -> Result<bool, StoreError>,
-    ) -> Result<Vec<Fence>, StoreError> {
-        let sees_majority = view.up_members().count() * 2 > view.layout.members.len();
-        let mut without = Vec::new();
-        for member in view.peers_of(me).filter(|member| !view.is_up(member.id)) {
-            let node = member.id;
-            let known = self.store_of(view, node);
-            let before = self.fenced.get(&node).and_then(|stores| stores.last().copied());
-            if self.is_fenced(view, node) {
-                let store = if known == StoreId::default() { before.unwrap_or_default() } else { known };
-                without.push(Fence { node, store });
-            } else if sees_majority
-                && self.horizon_us > 0
-                && known != StoreId::default()
-                && is_due(Fence { node, store: known })?
+        let may_fence = self.horizon_us > 0 && view.up_members().count() * 2 > view.layout.members.len();
+        let mut consents = Vec::new();
+        for node in view.peers_of(me).map(|member| member.id).filter(|node| !view.is_up(*node)) {
+            let known = Fence { node, store: self.store_of(view, node) };
+            let is_due = self.recorded.get(&node).is_some_and(|(downtime_us, _)| *downtime_us >= self.horizon_us);
+            if let Some(fence) = self.fence_of(view, node) {
+                consents.push(fence);
+            } else if may_fence
+                && is_due
+                && known.store != StoreId::default()
+                && self.may_be_fenced(overlay, view, known, now_us, settle_us)?
             {
-                without.push(Fence { node, store: known });
+                consents.push(known);
             }
         }
-        Ok(without)
+        Ok(consents)
     }
 
     /// Returns true if this member can be fenced (excluded until its disk is wiped) without losing acknowledged writes.
@@ -327,30 +313,17 @@ impl Fences {
     /// Returns true if the member in `fence` is already fenced (excluded), or has been down long enough from this
     /// node's view to be fenced: `settle_us` if this process has never seen it up, otherwise the maximum downtime.
     ///
-    /// A fence on an earlier store of the member does not count. The node that proposes the fence may have missed that
-    /// the member rejoined empty and accepted new writes.
+    /// `fence` names the member's last known store. A fence on an earlier store does not count, because the member may have
+    /// rejoined empty and accepted new writes.
     fn is_down_long_enough(&self, view: &View, fence: Fence, now_us: u64, settle_us: u64) -> bool {
-        let is_up = view.is_up(fence.node);
-        let downtime_us = self.downtime_us(fence.node, now_us);
-        match self.other_store(view, fence) {
-            Some(_) => !is_up && self.horizon_us > 0 && downtime_us >= self.horizon_us,
-            None => {
-                let seen_up = self.seen_up.contains(&fence.node);
-                let least_us = if seen_up { settle_us.max(self.horizon_us) } else { settle_us };
-                self.has_fenced(fence.node, fence.store) || !is_up && downtime_us >= least_us
-            }
-        }
-    }
-
-    /// Returns the member's last known store ID if it is unfenced and differs from the store that `fence` names.
-    fn other_store(&self, view: &View, fence: Fence) -> Option<StoreId> {
-        let known = self.store_of(view, fence.node);
-        (known != StoreId::default() && !self.has_fenced(fence.node, known) && known != fence.store).then_some(known)
+        let least_us = if self.seen_up.contains(&fence.node) { settle_us.max(self.horizon_us) } else { settle_us };
+        self.has_fenced(fence.node, fence.store)
+            || !view.is_up(fence.node) && self.downtime_us(fence.node, now_us) >= least_us
     }
 
     /// Returns true if this node would agree to exclude the down member in `fence`. The member must have been down
     /// for at least `settle_us`, so that none of its messages is still in flight. Every member can veto a fence in this way.
-    pub fn may_be_fenced(
+    fn may_be_fenced(
         &self,
         overlay: &Overlay,
         view: &View,
@@ -441,7 +414,7 @@ fn number_at(key: &[u8], at: usize) -> Option<u64> {
 mod tests {
     use super::*;
     use crate::ring::layout::{Layout, Member};
-    use crate::ring::record::{LATEST_VERSION, PROVENANCE_VERSION, Record};
+    use crate::ring::record::{LATEST_VERSION, Record};
     use crate::storage::MemoryStore;
 
     const HORIZON_US: u64 = 1_000;
@@ -451,13 +424,16 @@ mod tests {
         view_with(3, |_| "z".into(), &up)
     }
 
-    /// Returns a view in which member `n` is in `zone(n)`, has store `n + 10`, and is up if `up[n]` is true.
+    /// Returns a view in which member `n` is in `zone(n)`, has store `n + 10`, and is up if `up[n]` is true. The record
+    /// has counted the maximum downtime for the other members.
     fn view_with(replicas: u8, zone: impl Fn(u64) -> String, up: &[bool]) -> View {
         let numbers = 0..up.len() as u64;
         let member = |number| Member::named(&format!("n{number}"), &zone(number), ["sim:1"; 3].map(String::from));
         let members = numbers.clone().map(member).collect();
         let layout = Layout { version: 1, parent: 0, replicas, partitions: 32, members };
-        let view = View::of_record(&Record { version: PROVENANCE_VERSION, epoch: 1, ..Record::first(layout) });
+        let downtimes = numbers.clone().filter(|number| !up[*number as usize]).map(|number| (node(number), HORIZON_US));
+        let record = Record { version: LATEST_VERSION, epoch: 1, ..Record::first(layout) };
+        let view = View::of_record(&record.with_downtimes(downtimes.collect()));
         numbers.fold(view, |view, number| view.with_store(node(number), StoreId(number + 10))).with_flags(up)
     }
 
@@ -466,6 +442,10 @@ mod tests {
         let overlay = Overlay::new(store as &dyn Storage);
         let fences = Fences::load(&overlay, HORIZON_US, 0, 1).unwrap();
         (overlay, fences)
+    }
+
+    fn consents(fences: &Fences, overlay: &Overlay, view: &View, now_us: u64) -> Vec<Fence> {
+        fences.consents(overlay, (view, node(0)), now_us, SETTLE_US).unwrap()
     }
 
     fn node(number: u64) -> NodeId {
@@ -479,16 +459,11 @@ mod tests {
         let away = view([true, true, false]);
         let fence = Fence { node: node(2), store: StoreId(12) };
         fences.observe(&away, node(0), 5);
-        assert!(fences.without(&overlay, &away, node(0), 5 + HORIZON_US - 1).unwrap().is_empty());
-        assert_eq!(fences.without(&overlay, &away, node(0), 5 + HORIZON_US).unwrap(), [fence]);
-        assert_eq!(
-            fences.agree(&mut overlay, &away, fence, 5 + SETTLE_US - 1, SETTLE_US).unwrap(),
-            None,
-            "the member went down too recently"
-        );
+        assert_eq!(consents(&fences, &overlay, &away, 5 + SETTLE_US - 1), [], "the member went down too recently");
+        assert_eq!(consents(&fences, &overlay, &away, 5 + SETTLE_US), [fence]);
         assert!(!fences.is_fenced(&away, node(2)));
-        assert_eq!(fences.agree(&mut overlay, &away, fence, 5 + SETTLE_US, SETTLE_US).unwrap(), Some(true));
-        assert_eq!(fences.agree(&mut overlay, &away, fence, 5 + SETTLE_US, SETTLE_US).unwrap(), Some(false));
+        assert!(fences.adopt(&mut overlay, fence) && !fences.adopt(&mut overlay, fence));
+        assert_eq!(fences.without(&away, node(0)), [fence]);
         store.commit(&overlay.into_batch(), true).unwrap();
         let (_, fences) = load(&store);
         let back = view([true, true, true]);
@@ -514,7 +489,7 @@ mod tests {
         fences.observe(&whole, node(0), SETTLE_US);
         let fence = Fence { node: node(2), store: StoreId(12) };
         assert_eq!(fences.consents(&overlay, (&whole, node(0)), SETTLE_US, SETTLE_US).unwrap(), [fence]);
-        assert_eq!(fences.without(&overlay, &whole, node(0), 9 * HORIZON_US).unwrap(), [], "only a record fences");
+        assert_eq!(fences.without(&whole, node(0)), [], "only a record fences");
     }
 
     /// An old fence must not exclude a rejoined member at its next outage: it may hold the only copy of new writes.
@@ -529,25 +504,19 @@ mod tests {
 
         let (mut overlay, mut fences) = load(&store);
         let unheard = view([true, true, false]).with_store(node(2), StoreId::default());
-        fences.observe(&unheard, node(0), 0);
-        assert!(fences.refuses(&unheard, node(2)) && !fences.is_fenced(&unheard, node(2)));
-        assert!(fences.without(&overlay, &unheard, node(0), HORIZON_US - 1).unwrap().is_empty());
-        assert!(
-            !fences.is_down_long_enough(&unheard, before, HORIZON_US - 1, SETTLE_US),
-            "the proposer missed the rejoin"
-        );
-        assert_eq!(fences.agree(&mut overlay, &unheard, before, HORIZON_US - 1, SETTLE_US).unwrap(), None);
+        let early = Record { version: LATEST_VERSION, epoch: 1, ..Record::first((*unheard.layout).clone()) };
+        let early =
+            View::of_record(&early.with_downtimes([(node(2), HORIZON_US - 1)].into())).with_liveness_of(&unheard);
+        fences.observe(&early, node(0), 0);
+        assert!(fences.refuses(&early, node(2)) && !fences.is_fenced(&early, node(2)));
+        assert_eq!(fences.without(&early, node(0)), []);
+        assert_eq!(consents(&fences, &overlay, &early, HORIZON_US - 1), []);
 
         let now = Fence { node: node(2), store: StoreId(12) };
-        assert_eq!(fences.without(&overlay, &unheard, node(0), HORIZON_US).unwrap(), [now]);
-        assert!(
-            fences.is_down_long_enough(&unheard, before, HORIZON_US, SETTLE_US),
-            "down long enough with either store"
-        );
-        let older = Fence { node: node(2), store: StoreId(5) };
-        assert_eq!(fences.agree(&mut overlay, &unheard, older, HORIZON_US, SETTLE_US).unwrap(), Some(true));
-        assert!(fences.is_fenced(&unheard, node(2)), "the current store is fenced too");
-        assert_eq!(fences.all(), [older, before, now]);
+        fences.observe(&unheard, node(0), HORIZON_US);
+        assert_eq!(consents(&fences, &overlay, &unheard, HORIZON_US), [now]);
+        assert!(fences.adopt(&mut overlay, now) && fences.is_fenced(&unheard, node(2)));
+        assert_eq!(fences.all(), [before, now]);
     }
 
     /// Two of three owners that are cut off together may have acknowledged writes that no other node has.
@@ -559,33 +528,26 @@ mod tests {
         fences.observe(&away, node(0), 0);
         let first = Fence { node: node(3), store: StoreId(13) };
         let second = Fence { node: node(4), store: StoreId(14) };
-        assert_eq!(fences.without(&overlay, &away, node(0), HORIZON_US).unwrap(), [first]);
-        assert_eq!(
-            fences.agree(&mut overlay, &away, second, HORIZON_US, SETTLE_US).unwrap(),
-            None,
-            "layout order decides"
-        );
-        assert_eq!(fences.agree(&mut overlay, &away, first, HORIZON_US, SETTLE_US).unwrap(), Some(true));
-        assert_eq!(fences.without(&overlay, &away, node(0), 9 * HORIZON_US).unwrap(), [first]);
-        assert_eq!(fences.agree(&mut overlay, &away, second, 9 * HORIZON_US, SETTLE_US).unwrap(), None);
+        assert_eq!(consents(&fences, &overlay, &away, HORIZON_US), [first]);
+        assert!(!fences.may_be_fenced(&overlay, &away, second, HORIZON_US, SETTLE_US).unwrap(), "layout order decides");
+        fences.adopt(&mut overlay, first);
+        assert_eq!(consents(&fences, &overlay, &away, 9 * HORIZON_US), [first]);
+        assert!(!fences.may_be_fenced(&overlay, &away, second, 9 * HORIZON_US, SETTLE_US).unwrap());
         // Replacing the first member with an empty one does not restore the writes that only those two held.
         let replaced = view([true, true, true, true, false]).with_store(node(3), StoreId(99));
         fences.observe(&replaced, node(0), HORIZON_US);
         fences.learn(&mut overlay, &replaced, node(0), |_| true);
-        assert!(fences.without(&overlay, &replaced, node(0), 9 * HORIZON_US).unwrap().is_empty());
+        assert!(consents(&fences, &overlay, &replaced, 9 * HORIZON_US).is_empty());
         store.commit(&overlay.into_batch(), true).unwrap();
         let (mut overlay, mut fences) = load(&store);
         fences.observe(&replaced, node(0), 0);
-        assert!(
-            fences.without(&overlay, &replaced, node(0), 9 * HORIZON_US).unwrap().is_empty(),
-            "the record survives a restart"
-        );
+        assert!(consents(&fences, &overlay, &replaced, 9 * HORIZON_US).is_empty(), "the record survives a restart");
         let back = view([true; 5]).with_store(node(3), StoreId(99));
         fences.observe(&back, node(0), 10 * HORIZON_US);
         fences.learn(&mut overlay, &back, node(0), |_| true);
         fences.observe(&replaced, node(0), 10 * HORIZON_US);
         assert_eq!(
-            fences.without(&overlay, &replaced, node(0), 11 * HORIZON_US).unwrap(),
+            consents(&fences, &overlay, &replaced, 11 * HORIZON_US),
             [second],
             "this node has since caught up with the member"
         );
@@ -601,14 +563,14 @@ mod tests {
         fences.observe(&away, node(0), 0);
         fences.learn(&mut overlay, &away, node(0), |_| true);
         let fence = Fence { node: node(2), store: StoreId(12) };
-        assert!(fences.without(&overlay, &away, node(0), 9 * HORIZON_US).unwrap().is_empty());
-        assert_eq!(fences.agree(&mut overlay, &away, fence, 9 * HORIZON_US, SETTLE_US).unwrap(), None);
+        assert!(consents(&fences, &overlay, &away, 9 * HORIZON_US).is_empty());
+        assert!(!fences.may_be_fenced(&overlay, &away, fence, 9 * HORIZON_US, SETTLE_US).unwrap());
         // The member returns, but not for long enough for this node to catch up with it.
         let back = view([true; 3]).with_store(node(1), StoreId(99));
         fences.learn(&mut overlay, &back, node(0), |_| false);
-        assert!(fences.without(&overlay, &away, node(0), 9 * HORIZON_US).unwrap().is_empty());
+        assert!(consents(&fences, &overlay, &away, 9 * HORIZON_US).is_empty());
         fences.learn(&mut overlay, &back, node(0), |_| true);
-        assert_eq!(fences.without(&overlay, &away, node(0), 9 * HORIZON_US).unwrap(), [fence]);
+        assert_eq!(consents(&fences, &overlay, &away, 9 * HORIZON_US), [fence]);
     }
 
     /// The member is up during the wipe, but goes down before this node has copied the writes that only those two held.
@@ -622,10 +584,10 @@ mod tests {
         let away = emptied.with_up(node(2), false);
         fences.observe(&away, node(0), 0);
         fences.learn(&mut overlay, &away, node(0), |_| true);
-        assert!(fences.without(&overlay, &away, node(0), HORIZON_US).unwrap().is_empty());
+        assert!(consents(&fences, &overlay, &away, HORIZON_US).is_empty());
         assert!(!fences.learn(&mut overlay, &emptied, node(0), |_| true));
         let fence = Fence { node: node(2), store: StoreId(12) };
-        assert_eq!(fences.without(&overlay, &away, node(0), HORIZON_US).unwrap(), [fence]);
+        assert_eq!(consents(&fences, &overlay, &away, HORIZON_US), [fence]);
         assert!(!fences.waits(), "a healthy cluster keeps no records");
     }
 
@@ -651,16 +613,16 @@ mod tests {
         for fences in &mut lanes {
             // A fence applies to both lanes, so the record of either one blocks it, even without a restart.
             fences.observe(&emptied, node(0), 0);
-            assert!(fences.without(&overlay, &emptied, node(0), HORIZON_US).unwrap().is_empty());
+            assert!(consents(fences, &overlay, &emptied, HORIZON_US).is_empty());
             assert!(!fences.may_be_fenced(&overlay, &emptied, fence, HORIZON_US, SETTLE_US).unwrap());
         }
         for (lane, lanes, is_the_last) in [(0, 2, false), (1, 2, true), (0, 1, true), (2, 3, false)] {
             let mut overlay = Overlay::new(&store as &dyn Storage);
             let mut fences = Fences::load(&overlay, HORIZON_US, lane, lanes).unwrap();
             fences.observe(&emptied, node(0), 0);
-            assert!(fences.without(&overlay, &emptied, node(0), HORIZON_US).unwrap().is_empty(), "{lane} of {lanes}");
+            assert!(consents(&fences, &overlay, &emptied, HORIZON_US).is_empty(), "{lane} of {lanes}");
             fences.learn(&mut overlay, &back, node(0), |_| true);
-            let dispensable = fences.without(&overlay, &emptied, node(0), HORIZON_US).unwrap();
+            let dispensable = consents(&fences, &overlay, &emptied, HORIZON_US);
             assert_eq!(dispensable.len(), usize::from(is_the_last), "{lane} of {lanes}");
         }
     }
@@ -675,7 +637,7 @@ mod tests {
         let gone = [node(4), node(5)];
         let mut partitions = (0..32).map(crate::data::id::Partition);
         assert!(partitions.all(|one| away.owners(one).filter(|owner| gone.contains(owner)).count() == 1));
-        assert_eq!(fences.without(&overlay, &away, node(0), HORIZON_US).unwrap().len(), 1);
+        assert_eq!(consents(&fences, &overlay, &away, HORIZON_US).len(), 1);
     }
 
     /// Two of five owners that are cut off together can satisfy the local quorum of their zone.
@@ -687,22 +649,22 @@ mod tests {
             let away = view_with(5, |number| format!("z{}", number / 3 % zones), &[true, true, true, false, false]);
             let mut fences = Fences::load(&overlay, HORIZON_US, 0, 1).unwrap();
             fences.observe(&away, node(0), 0);
-            assert_eq!(fences.without(&overlay, &away, node(0), HORIZON_US).unwrap().len(), fenced);
+            assert_eq!(consents(&fences, &overlay, &away, HORIZON_US).len(), fenced);
         }
     }
 
-    /// The proposer may have lost contact long before this node did, while this node and the member kept accepting
+    /// The other members may have lost contact long before this node did, while this node and the member kept accepting
     /// writes.
     #[test]
     fn a_node_that_saw_the_member_up_waits_the_full_maximum_downtime() {
         let store = MemoryStore::default();
-        let (mut overlay, mut fences) = load(&store);
+        let (overlay, mut fences) = load(&store);
         fences.observe(&view([true; 3]), node(0), 0);
         let away = view([true, true, false]);
         fences.observe(&away, node(0), 5);
         let fence = Fence { node: node(2), store: StoreId(12) };
-        assert_eq!(fences.agree(&mut overlay, &away, fence, 5 + HORIZON_US - 1, SETTLE_US).unwrap(), None);
-        assert_eq!(fences.agree(&mut overlay, &away, fence, 5 + HORIZON_US, SETTLE_US).unwrap(), Some(true));
+        assert_eq!(consents(&fences, &overlay, &away, 5 + HORIZON_US - 1), []);
+        assert_eq!(consents(&fences, &overlay, &away, 5 + HORIZON_US), [fence]);
     }
 
     /// With two replicas, fencing one owner would leave acknowledged writes on the other owner's disk alone.
@@ -714,7 +676,7 @@ mod tests {
             let away = view_with(replicas, |_| "z".into(), &[true, true, true, true, false, false, false]);
             let mut fences = Fences::load(&overlay, HORIZON_US, 0, 1).unwrap();
             fences.observe(&away, node(0), 0);
-            assert_eq!(fences.without(&overlay, &away, node(0), HORIZON_US).unwrap().len(), fenced, "{replicas}");
+            assert_eq!(consents(&fences, &overlay, &away, HORIZON_US).len(), fenced, "{replicas}");
         }
     }
 
@@ -724,10 +686,10 @@ mod tests {
         let (overlay, mut fences) = load(&store);
         let alone = view([true, false, false]);
         fences.observe(&alone, node(0), 0);
-        assert!(fences.without(&overlay, &alone, node(0), 9 * HORIZON_US).unwrap().is_empty());
+        assert!(consents(&fences, &overlay, &alone, 9 * HORIZON_US).is_empty());
         let mut never = Fences::load(&overlay, 0, 0, 1).unwrap();
         let away = view([true, true, false]);
         never.observe(&away, node(0), 0);
-        assert!(never.without(&overlay, &away, node(0), u64::MAX).unwrap().is_empty());
+        assert!(consents(&never, &overlay, &away, u64::MAX).is_empty());
     }
 }

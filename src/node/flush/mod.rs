@@ -240,7 +240,7 @@ impl Flushes {
         self.due_us = 0;
     }
 
-    /// Keeps a record in memory until the cluster version allows storing it. Its next repeat would follow the first clients.
+    /// Keeps a record in memory until the node has its cluster record. Its next repeat would follow the first clients.
     pub fn keep_early(&mut self, from: NodeId, id: JobId, news: FlushNews) {
         let has_room = self.early.range((id.0, 0)..=(id.0, u64::MAX)).count() < 2 * FLUSHES_MAX;
         match news {

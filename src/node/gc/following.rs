@@ -10,7 +10,6 @@ use super::Gc;
 use crate::data::clock::Hlc;
 use crate::data::id::{NodeId, Partition};
 use crate::node::context::ShardContext;
-use crate::ring::capability::Capability;
 use crate::wire::control::{HandoverBody, RoundResult};
 use crate::wire::message::{Question, Ticket};
 
@@ -42,9 +41,7 @@ impl Following {
             cx.hints.has_any(partition) || view.keepers(partition).any(|node| node != me && !view.is_up(node));
         let place = view.owners(partition).position(|owner| owner == me).unwrap_or(0) as u64;
         let wait_us = place * ROUNDS_PER_PLACE * cx.options.exchange_interval_us;
-        !view.has(Capability::SharedGcRounds)
-            || is_blocked
-            || *self.waits_until_us.entry(partition).or_insert(now_us + wait_us) <= now_us
+        is_blocked || *self.waits_until_us.entry(partition).or_insert(now_us + wait_us) <= now_us
     }
 
     /// Forgets the waits of the partitions for which `is_due` returns false and whose time has passed.
@@ -88,7 +85,7 @@ impl Gc {
         let Some((number, result)) = self.rounds.take_result(partition) else { return };
         let (view, without) = (cx.view, self.rounds.left_out(partition));
         let took_part = |owner: &NodeId| *owner != cx.options.me && without.iter().all(|fence| fence.node != *owner);
-        for owner in view.owners(partition).filter(took_part).filter(|_| view.has(Capability::SharedGcRounds)) {
+        for owner in view.owners(partition).filter(took_part) {
             cx.out.send_handover(owner, partition, number, HandoverBody::RoundResult(Box::new(result.clone())));
         }
     }

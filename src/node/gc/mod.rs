@@ -13,7 +13,6 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::repair::Repair;
 use crate::node::replica::gc::Position;
 use crate::node::replica::{Overlay, Replica};
-use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::message::{Answer, Body, Fence, Question, Ticket};
 
@@ -125,13 +124,12 @@ impl Gc {
     pub fn start_gc_rounds(&mut self, cx: &mut ShardContext, repair: &Repair) -> Result<(), StoreError> {
         let view = cx.view;
         let me = cx.options.me;
-        if view.is_changing() {
+        // A round needs to know every node that may have data.
+        if view.is_changing() || !view.is_founded() {
             return Ok(());
         }
-        if view.has(Capability::RecordedFences) {
-            self.consents = cx.fences.consents(cx.overlay, (view, me), cx.now.mono_us, cx.options.settle_us)?;
-        }
-        let without = cx.fences.without(cx.overlay, view, me, cx.now.mono_us)?;
+        self.consents = cx.fences.consents(cx.overlay, (view, me), cx.now.mono_us, cx.options.settle_us)?;
+        let without = cx.fences.without(view, me);
         for partition in self.rounds.partitions() {
             let (members, without) = participants(cx, partition, &without);
             self.rounds.leave_out_of(partition, without, &members);
@@ -235,53 +233,19 @@ impl Gc {
         let keeps =
             keeps || has_old_copy || cx.view.is_changing() || repair.snapshots.is_receiving(cx.replica, partition);
         Ok(match question {
-            Question::Floor { without, .. } if !self.fence(cx, &without)? || keeps => Answer::Floor(None),
+            Question::Floor { without, .. } if !are_fenced(cx, &without) || keeps => Answer::Floor(None),
             Question::Floor { upto, .. } => {
                 // The promise must survive a power cut.
                 cx.out.sync_if(true);
                 Answer::Floor(Some(cx.replica.promise(cx.overlay, cx.now, partition, upto)?))
             }
-            Question::Away { members } if cx.view.has(Capability::RecordedFences) => {
-                Answer::Away(self.fence(cx, &members)?)
-            }
-            Question::Away { members } => {
-                let settle_us = cx.options.settle_us;
-                let mut all = true;
-                for fence in members {
-                    all &= cx.fences.may_be_fenced(cx.overlay, cx.view, fence, cx.now.mono_us, settle_us)?;
-                }
-                Answer::Away(all || cx.options.planted == InjectedBug::FencesNotAgreed)
-            }
+            Question::Away { members } => Answer::Away(are_fenced(cx, &members)),
             Question::Hints { floor } => {
                 cx.replica.agree(cx.overlay, partition, floor)?;
                 Answer::Hints(keeps || cx.serial.holds_writes_before(partition, floor))
             }
             Question::Seen => Answer::Seen(cx.replica.state(cx.overlay, partition)?.seen.clone()),
         })
-    }
-
-    /// Returns true if each member in `without` is fenced here. Below cluster version 10, it first fences those that this
-    /// node too has seen down for long enough.
-    fn fence(&mut self, cx: &mut ShardContext, without: &[Fence]) -> Result<bool, StoreError> {
-        if cx.options.planted == InjectedBug::FencesNotAgreed {
-            return Ok(true);
-        }
-        if cx.view.has(Capability::RecordedFences) {
-            // A member that has returned with another store takes part again.
-            let is_fenced =
-                |it: &Fence| cx.fences.has_fenced(it.node, it.store) && cx.fences.is_fenced(cx.view, it.node);
-            return Ok(without.iter().all(is_fenced));
-        }
-        let settle_us = cx.options.settle_us;
-        for fence in without {
-            let is_known = Fences::is_written(cx.overlay, *fence)?;
-            match cx.fences.agree(cx.overlay, cx.view, *fence, cx.now.mono_us, settle_us)? {
-                None => return Ok(false),
-                Some(false) => {}
-                Some(true) => note_fence(cx, *fence, is_known),
-            }
-        }
-        Ok(true)
     }
 
     /// Adopts the fences that the cluster record has for other members.
@@ -359,4 +323,10 @@ impl Gc {
         }
         Ok(())
     }
+}
+
+/// Returns true if each member in `without` is fenced here. A member that has returned with another store takes part again.
+fn are_fenced(cx: &ShardContext, without: &[Fence]) -> bool {
+    let is_fenced = |it: &Fence| cx.fences.has_fenced(it.node, it.store) && cx.fences.is_fenced(cx.view, it.node);
+    without.iter().all(is_fenced) || cx.options.planted == InjectedBug::FencesNotAgreed
 }

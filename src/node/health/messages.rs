@@ -6,7 +6,7 @@ use crate::wire::carriers::probe;
 use crate::wire::carriers::signal::Signal;
 use crate::wire::feed::{Answer, FeedBody};
 use crate::wire::forwarding::{Forwarding, ForwardingBody, Leg};
-use crate::wire::levels::{LevelBody, ReleasedReply};
+use crate::wire::levels::LevelBody;
 use crate::wire::message::{Body, Role, Ticket};
 use crate::wire::serial::SerialBody;
 use crate::wire::shard_message::Message;
@@ -38,7 +38,6 @@ pub(super) fn as_question(message: &Message) -> Option<Timing> {
         | (Some(Body::AskTallied { .. } | Body::Scan { .. }), _)
         | (_, Some(LevelBody::Feed { body: FeedBody::Ask(_) | FeedBody::AskFolded(..), .. }))
         | (_, Some(LevelBody::Feed { body: FeedBody::Survey { .. }, .. }))
-        | (_, Some(LevelBody::DecidedRead(_) | LevelBody::ReleasedReply(ReleasedReply::Ask { .. })))
         | (_, Some(LevelBody::Serial(SerialBody::Ask { .. } | SerialBody::Survey { .. } | SerialBody::Ping))) => {
             Some(Timing::Untimed)
         }
@@ -63,7 +62,6 @@ pub(super) fn as_answer(message: &Message) -> Option<Timing> {
         | (_, Some(LevelBody::Feed { body: FeedBody::Answer(Answer::Page { .. } | Answer::Reset(_)), .. }))
         | (_, Some(LevelBody::Feed { body: FeedBody::Surveyed { summary: Some(_), .. }, .. }))
         | (_, Some(LevelBody::Forwarding(Forwarding { leg: Leg::Direct, body: ForwardingBody::Clock { .. } })))
-        | (_, Some(LevelBody::ReleasedReply(ReleasedReply::Found { .. })))
         | (_, Some(LevelBody::Serial(SerialBody::Reply { .. } | SerialBody::Report { .. })))
         | (_, Some(LevelBody::Serial(SerialBody::Pong | SerialBody::NoRoom))) => Some(Timing::Untimed),
         (_, Some(LevelBody::EarlyReply(_) | LevelBody::Zone { body: ZoneBody::Reply { .. }, .. })) => {

@@ -26,6 +26,7 @@ use crate::data::id::NodeId;
 use crate::data::op::RequestError;
 use crate::storage::StoreError;
 use crate::wire::carriers::signal::{DISK_FULL, NOT_SENT, QUEUE_EXPIRED};
+use crate::wire::forward::Extra;
 use crate::wire::forwarding::{Forwarding, ForwardingBody};
 use crate::wire::levels::LevelBody;
 use crate::wire::message::Refusal;
@@ -150,9 +151,9 @@ impl Lane {
         }
     }
 
-    /// Encodes a frame for the shard's cluster version. A link copies a small frame, so its memory serves the next ones.
+    /// Encodes a frame. A link copies a small frame, so its memory serves the next ones.
     pub fn encode(&mut self, frame: &PeerFrame) -> Bytes {
-        frame.encode_with(self.shard.view().version(), |bytes| self.frames.concat(&[bytes]))
+        frame.encode_with(|bytes| self.frames.concat(&[bytes]))
     }
 
     /// Handles the messages that the previous foreground batch has left for this one.
@@ -219,17 +220,21 @@ impl Lane {
     fn lets_in(&mut self, now: Now, event: &Event, out: &mut Effects) -> bool {
         match event {
             Event::News(News::View(view)) => self.backlog.forget_replaced_stores(self.shard.view(), view),
-            Event::Peer(received @ Received { message: Message::Level(level), .. }) => {
-                // Votes count only within one epoch.
+            Event::Peer(received @ Received { message, .. })
+                if message.level().is_some() || message.forward_extra().is_some() =>
+            {
+                // Votes and vouchers count only within one epoch.
                 if received.epoch != self.shard.epoch() && out.greets.last() != Some(&received.from) {
                     out.greets.push(received.from);
                 }
                 // The shard measures a reply's age at `now`, which must not precede the read.
                 let has_max_age =
-                    matches!(&level.body, LevelBody::Forward { bounds, .. } if bounds.max_age_ms.is_some());
+                    message.forward_extra().and_then(Extra::bounds).is_some_and(|bounds| bounds.max_age_ms.is_some());
                 // Nor may it precede the reading of a peer's clock, or the leases for that peer would last too long.
-                let is_reading =
-                    matches!(level.body, LevelBody::Forwarding(Forwarding { body: ForwardingBody::Clock { .. }, .. }));
+                let is_reading = matches!(
+                    message.level(),
+                    Some(LevelBody::Forwarding(Forwarding { body: ForwardingBody::Clock { .. }, .. }))
+                );
                 if (has_max_age || is_reading) && received.arrived_us > now.mono_us {
                     self.next_batch.push(received.clone());
                     return false;

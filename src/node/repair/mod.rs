@@ -12,8 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::anti_entropy::AntiEntropy;
 use super::io::ShardOptions;
 use super::last_stop::LastStop;
-// `repair` is also the former name of `read_repair`.
-pub use super::read_repair::*;
+use super::read_repair::RepairQueue;
 use crate::data::clock::Now;
 use crate::data::context::Context;
 use crate::data::id::{NodeId, Partition};

@@ -12,7 +12,6 @@ use crate::data::id::{NodeId, OpId, Partition};
 use crate::node::context::ShardContext;
 use crate::node::fence::Fences;
 use crate::node::replica::{OPERATION_BYTES, Replica, operation_digests};
-use crate::ring::capability::Capability;
 use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::carriers::first_reply::{pack_operations, unpack_operations};
@@ -103,14 +102,13 @@ impl Repair {
     ) -> bool {
         let has_source =
             |gap: &u64| self.operation_sources((view, fences, me), partition, *gap).any(|peer| view.is_up(peer));
-        view.has(Capability::OperationSync) && replica.id_gaps.get(&partition).is_some_and(has_source)
+        replica.id_gaps.get(&partition).is_some_and(has_source)
     }
 
     /// Returns true if a replica that has caught up on a partition's rows also has their operation IDs. Later gaps do
     /// not count, or read repairs of a hot key could keep the replica bootstrapping forever.
     pub fn has_caught_up_on_operations(&mut self, cx: &mut ShardContext, partition: Partition) -> bool {
-        let latest = cx.replica.id_gaps.get(&partition).filter(|_| cx.view.has(Capability::OperationSync));
-        let Some(latest) = latest.copied() else { return true };
+        let Some(latest) = cx.replica.id_gaps.get(&partition).copied() else { return true };
         let gap = self.operation_sync.caught_up_at.remove(&partition).unwrap_or(latest);
         let waits =
             self.operation_sources((cx.view, cx.fences, cx.options.me), partition, gap).any(|peer| cx.view.is_up(peer));
@@ -118,10 +116,10 @@ impl Repair {
         !waits
     }
 
-    /// Closes the ID gaps that have no source left, and schedules the requests for the others. Protocol 5 has no such
-    /// request, so gaps stay open until the cluster is finalized.
+    /// Closes the ID gaps that have no source left, and schedules the requests for the others. A guessed layout does not show
+    /// the sources, so gaps stay open until the node has its cluster record.
     pub fn review_id_gaps(&mut self, cx: &mut ShardContext) {
-        if cx.replica.id_gaps.is_empty() || !cx.view.has(Capability::OperationSync) {
+        if cx.replica.id_gaps.is_empty() || !cx.view.is_founded() {
             return;
         }
         let gaps = cx.replica.id_gaps.iter();
@@ -178,10 +176,8 @@ impl Repair {
         comparison.waits_until_us = cx.now.mono_us + TIMEOUT_US;
         let ticket = *comparison.ticket.get_or_insert(cx.tickets.issue());
         let body = match comparison.next {
-            Some(from) if cx.view.has(Capability::OperationDigests) => {
-                HandoverBody::Compare(operation_digests(cx.overlay, partition, from, cx.options.page_bytes)?)
-            }
-            operations_from => HandoverBody::Ask { durable: false, operations_from },
+            Some(from) => HandoverBody::Compare(operation_digests(cx.overlay, partition, from, cx.options.page_bytes)?),
+            None => HandoverBody::Ask { durable: false, operations_from: None },
         };
         cx.out.send_handover(peer, partition, ticket, body);
         Ok(())

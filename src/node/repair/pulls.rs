@@ -12,7 +12,6 @@ use crate::node::io::ShardOptions;
 use crate::node::replica::sync::row_digests::{Buckets, describe_page};
 use crate::node::replica::sync::{RowPage, size as row_bytes};
 use crate::node::replica::{PartitionState, Replica};
-use crate::ring::capability::Capability;
 use crate::storage::{Extent, StoreError};
 use crate::wire::control::HandoverBody;
 use crate::wire::message::{Body, LogRow, Ticket};
@@ -302,7 +301,7 @@ impl Repair {
     pub fn request_sync_pages(&mut self, cx: &mut ShardContext) -> Result<(), StoreError> {
         while let Some((from, partition, after)) = self.anti_entropy.next_page(cx.now.mono_us) {
             let (ticket, page_bytes) = (cx.tickets.issue(), self.row_page_bytes(cx));
-            let digests = match after.as_ref().filter(|_| cx.view.has(Capability::PagedSync)) {
+            let digests = match &after {
                 Some(after) => describe_page(cx.overlay, partition, after, ticket, page_bytes)?,
                 None => None,
             };

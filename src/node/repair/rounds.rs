@@ -9,7 +9,6 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
 use crate::node::last_stop::LastStop;
 use crate::node::replica::{PartitionState, RECENT_US};
-use crate::ring::capability::Capability;
 use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::counters::PARTITIONS_CAUGHT_UP;
@@ -94,7 +93,7 @@ impl Repair {
                 let answer = self.anti_entropy.doubts(peer, partition, &state.seen)
                     || waits && self.anti_entropy.told_by(peer, partition).is_none();
                 if self.anti_entropy.must_report(peer, partition, state.version) || answer {
-                    let digest = *digest.get_or_insert_with(|| digest_of(view, &state.seen));
+                    let digest = *digest.get_or_insert_with(|| state.seen.digest_of_intervals());
                     cx.out.send_background(peer, partition, Body::ReportDigest { digest, answer });
                 }
             }
@@ -188,7 +187,7 @@ impl Repair {
             return Ok(());
         }
         let state = cx.replica.state(cx.overlay, partition)?;
-        if digest_of(cx.view, &state.seen) == digest {
+        if state.seen.digest_of_intervals() == digest {
             self.anti_entropy.take_report(from, partition, state.seen.clone(), &state.seen);
             if answer {
                 self.anti_entropy.must_report(from, partition, state.version);
@@ -297,9 +296,4 @@ impl Repair {
         }
         self.pull_next(cx)
     }
-}
-
-/// Returns the digest of a causal context in the form that all members compute at this cluster version.
-fn digest_of(view: &View, seen: &Context) -> u128 {
-    if view.has(Capability::IntervalContexts) { seen.digest_of_intervals() } else { seen.digest() }
 }

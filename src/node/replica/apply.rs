@@ -12,7 +12,6 @@ use crate::data::mutation::{Delta, Effect, Mutation, apply};
 use crate::data::path::{Component, Path, join_row_key, lookup_key};
 use crate::data::row::{Put, Row};
 use crate::node::injected_bugs::InjectedBug;
-use crate::ring::capability::Capability;
 use crate::storage::{Space, StoreError};
 
 /// A partition's state is checkpointed each time its log grows by this many entries, so start-up can skip older ones.
@@ -185,10 +184,7 @@ impl Replica {
                 overlay.put(Space::Meta, dead_key(partition, *removed), Bytes::new());
             }
         }
-        // Before cluster version 7, a checkpoint lists every dot after a gap.
-        let is_compact =
-            || Capability::IntervalContexts.is_in(self.cluster_version) || state.seen.gaps().next().is_none();
-        if state.log_entries.is_multiple_of(CHECKPOINT_ENTRIES) && is_compact() {
+        if state.log_entries.is_multiple_of(CHECKPOINT_ENTRIES) {
             self.schedule_checkpoint(partition);
         }
         let key = join_log_key(partition, dot, |parts| self.arena.concat(parts));

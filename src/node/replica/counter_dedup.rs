@@ -23,7 +23,6 @@ use crate::data::path::{Component, Path, field_prefix, key_prefix, parse_row_key
 use crate::data::provenance::SUPERSEDED;
 use crate::data::row::{Generation, Holds, Put, Retried, Row, Tally, tally_holds, tally_value};
 use crate::node::injected_bugs::InjectedBug;
-use crate::ring::capability::Capability;
 use crate::storage::{Space, StoreError};
 use crate::wire::increments::Increments;
 use crate::wire::message::Scope;
@@ -202,7 +201,7 @@ impl Replica {
         retried: &Retried,
         (held, tally): (Tally, Dot),
     ) -> Result<bool, StoreError> {
-        if retried.removed || !Capability::SupersededIncrements.is_in(self.cluster_version) {
+        if retried.removed {
             return Ok(false);
         }
         let logged_ms = log_entry(overlay, self.partition_of(key), tally)?.map(|entry| entry.made.wall_ms());

@@ -29,7 +29,6 @@
 //!    cover every key that may have a row other than a register.
 //! 5. Only this replica allocates dots of its incarnation, each as the successor of the greatest one used so far.
 
-mod aliases;
 mod allocate;
 mod apply;
 pub(crate) mod arena;
@@ -74,14 +73,11 @@ use crate::data::row::Row;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::shortcuts::Shortcuts;
 use crate::ring::lanes::{LaneMap, LaneShare};
-use crate::ring::record::FIRST_VERSION;
 use crate::ring::slot;
 use crate::storage::{Space, Storage, StoreError};
 use crate::wire::codec;
 use crate::wire::message::Counted;
 
-#[doc(hidden)]
-pub use aliases::*;
 pub use allocate::DotAllocator;
 pub use apply::ApplyOutcome;
 use cache::announced_increments::AnnouncedIncrements;
@@ -101,18 +97,10 @@ pub(crate) use state::starts_bootstrapping;
 pub use state::{PartitionState, inspect};
 pub(crate) use sync::handover::{OPERATION_BYTES, operation_digests};
 
-// The released paths of modules in the subfolders.
-#[doc(hidden)]
 pub use cache::{object_cache, packed, recent_ops};
-#[doc(hidden)]
-pub use sync::digest;
 
 /// The store as the current batch sees it: committed data plus the batch's own uncommitted writes.
 pub type Overlay<'a> = crate::storage::Overlay<'a, dyn Storage + 'a>;
-
-// The former name, kept so that existing programs still compile.
-#[doc(hidden)]
-pub type Turn<'a> = Overlay<'a>;
 
 /// Size limit for decoding a stored value. It stops a corrupt length field from causing a huge allocation.
 const STORED_BYTES_MAX: usize = 64 << 20;
@@ -227,7 +215,7 @@ impl Replica {
             planted: InjectedBug::None,
             shortcuts: Shortcuts::default(),
             op_id_window_ms: 600_000,
-            cluster_version: FIRST_VERSION,
+            cluster_version: crate::ring::record::LATEST_VERSION,
             journal: None,
             arena: Default::default(),
         }

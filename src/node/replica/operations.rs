@@ -16,7 +16,6 @@ use crate::data::path::Component;
 use crate::data::row::Tally;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replies::REPLIES;
-use crate::ring::capability::Capability;
 use crate::storage::{Space, Storage, StoreError};
 use crate::wire::carriers::first_reply::ReplyCopy;
 use crate::wire::codec;
@@ -110,8 +109,7 @@ impl Replica {
     /// whose ID is stored on disk may be retried for the whole deduplication window. A replica can rule that out if it
     /// has received all those increments with their IDs, and stores no ID for the partition.
     pub(super) fn retry_window_ms(&self, partition: Partition, tally: Option<Tally>, upto: u64) -> u64 {
-        let has_no_stored_id = Capability::CounterPruning.is_in(self.cluster_version)
-            && !self.id_gaps.contains_key(&partition)
+        let has_no_stored_id = !self.id_gaps.contains_key(&partition)
             && self.loaded(partition).zip(tally).is_some_and(|(state, tally)| {
                 state.op_first_ms == u64::MAX && state.seen.upto(tally.dot.incarnation) >= upto
             });

@@ -14,7 +14,6 @@ use crate::data::context::Context;
 use crate::data::id::{Incarnation, Partition};
 use crate::data::path::{Component, Path, row_key};
 use crate::data::row::{Row, tally_is_live};
-use crate::ring::capability::Capability;
 use crate::storage::{Space, StoreError};
 use crate::wire::message::GLANCE;
 
@@ -100,10 +99,8 @@ impl Replica {
         let was_known = known.is_some();
         let mut bookmark = known.unwrap_or_else(|| Bookmark { end: start.clone(), rows: BTreeSet::new() });
         overlay.written_keys(Space::Rows, &start).for_each(|at| bookmark.add(at));
-        // A coordinator of an earlier release expects the owners' probes to cover the same rows.
-        let may_omit = Capability::CounterPruning.is_in(self.cluster_version);
         let seen = &self.state(overlay, partition)?.seen;
-        let is_listed = |(path, row): &(Path, Row)| !(may_omit && is_removed(path, row, seen));
+        let is_listed = |(path, row): &(Path, Row)| !is_removed(path, row, seen);
         let stored = |at: &[u8]| overlay.get(Space::Rows, at)?.map(|value| decode_row(at, &value)).transpose();
         let mut found = BTreeMap::new();
         for at in std::mem::take(&mut bookmark.rows) {

@@ -22,7 +22,6 @@ use crate::data::path::{Component, Path, expiry_key, lookup_key, parse_row_key, 
 use crate::data::provenance::Written;
 use crate::data::row::{Generation, Put, Row};
 use crate::node::injected_bugs::InjectedBug;
-use crate::ring::capability::Capability;
 use crate::storage::{Space, StoreError};
 use crate::wire::{carriers, codec};
 
@@ -40,11 +39,7 @@ struct Pending {
 impl Replica {
     /// Returns the generations that a read with the list `expired` skips, given the key's `rules`.
     pub(super) fn skipped(&self, expired: &[Generation], rules: &Object) -> Vec<Generation> {
-        if Capability::Provenance.is_in(self.cluster_version) {
-            carriers::expired::decode(expired, rules)
-        } else {
-            expired.to_vec()
-        }
+        carriers::expired::decode(expired, rules)
     }
 
     /// Notes that an expiry row or a marker changes. `versions` holds the row before and after.

@@ -15,7 +15,6 @@ use super::{Overlay, PartitionState, STORED_BYTES_MAX, checkpoint, decode, gc, s
 use crate::data::context::Context;
 use crate::data::id::{Dot, Incarnation, Partition};
 use crate::node::log_records::LogView;
-use crate::ring::capability::Capability;
 use crate::ring::view::View;
 use crate::storage::{Batch, Space, Storage, StoreError};
 use crate::wire::admin::DotClaim;
@@ -42,7 +41,7 @@ pub(crate) fn previous_run(store: &dyn Storage, environment: u64) -> Result<Opti
 }
 
 /// Returns the claim that the other members must confirm before the node with this store resumes `incarnation`. Returns
-/// `None` if the members may not understand a claim, or if the store names no other member: it may have been rolled back to
+/// `None` if the node has no cluster record, or if the store names no other member: it may have been rolled back to
 /// a time before the cluster grew.
 pub(crate) fn claim(
     store: &dyn Storage,
@@ -50,7 +49,7 @@ pub(crate) fn claim(
     incarnation: Incarnation,
 ) -> Result<Option<DotClaim>, StoreError> {
     let members = view.layout.members.iter().filter(|member| view.is_active(member.id));
-    if !view.has(Capability::ResumedIncarnations) || members.count() < 2 {
+    if !view.is_founded() || members.count() < 2 {
         return Ok(None);
     }
     let store: &dyn Storage = &LogView::replay(store)?;

@@ -305,10 +305,6 @@ impl Scrub {
     }
 }
 
-// The former name, kept so that existing programs still compile.
-#[doc(hidden)]
-pub use RowRange as Piece;
-
 #[cfg(test)]
 mod tests {
     use super::*;

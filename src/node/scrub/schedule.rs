@@ -11,7 +11,6 @@ use crate::data::id::{Partition, mix64};
 use crate::node::context::ShardContext;
 use crate::node::io::ShardOptions;
 use crate::node::replica::{Overlay, decode};
-use crate::ring::capability::Capability;
 use crate::ring::lanes::LaneShare;
 use crate::ring::view::View;
 use crate::storage::{Space, StoreError};
@@ -45,9 +44,9 @@ impl Scrubber {
         self.scrub.is_unsaved |= at_us != u64::MAX;
     }
 
-    /// Adds the record to the batch if it has changed.
+    /// Adds the record to the batch if it has changed, unless the node has only guessed its partitions.
     pub fn save(&mut self, options: &ShardOptions, share: &LaneShare, view: &View, overlay: &mut Overlay) {
-        if self.scrub.is_unsaved && view.has(Capability::ScrubPosition) {
+        if self.scrub.is_unsaved && view.is_founded() {
             self.scrub.is_unsaved = false;
             let record = Record {
                 lanes: share.fingerprint(),

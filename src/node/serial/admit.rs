@@ -72,7 +72,7 @@ fn is_command(step: &Option<UnitStep>) -> bool {
 
 fn check(cx: &SerialContext, request: &Request, terms: &Terms) -> Result<(), RequestError> {
     let (view, options) = (cx.view, cx.options);
-    if !view.takes_requests(options.me) {
+    if !view.takes_requests(options.me) || !view.is_founded() {
         return Err(not_in_layout(view, options.me));
     }
     let size = request.key.bytes.len() as u64;
@@ -80,7 +80,7 @@ fn check(cx: &SerialContext, request: &Request, terms: &Terms) -> Result<(), Req
         return Err(RequestError::KeyTooLarge { size, limit: options.key_size_max });
     }
     let decoded = Decoded::new(&request.op);
-    decoded.check(&request.op, view.version())?;
+    decoded.check()?;
     decoded.operation(&request.op).check(options)?;
     if let (Op::Set { value, .. }, Some(expected)) = (&request.op, &terms.if_equal) {
         // Both strings must fit in one message.

@@ -32,7 +32,6 @@ use crate::node::replica::gc::agreed;
 use crate::node::replica::{Overlay, Replica};
 use crate::node::replies::{ReplyRow, StoredReply};
 use crate::node::types::group::rows::rewind_to_position;
-use crate::ring::capability::Capability;
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::Record;
 use crate::ring::view::View;
@@ -243,8 +242,7 @@ impl Draft {
         self.review_expiry(cx, &request.key, self.position > before)?;
         let reply = StoredReply { result, unchanged, place: Some(self.place()) };
         if let Attempt::First { is_checked } = attempt {
-            let is_needed = !unchanged && view.has(Capability::SerialResends);
-            let must_store = is_needed && !self.carry(cx, request, &reply, is_checked)? && is_checked;
+            let must_store = !unchanged && !self.carry(cx, request, &reply, is_checked)? && is_checked;
             row = if must_store { reply_row() } else { None };
         }
         // A key that is too large is deleted in pages, of which the last may carry the same ID.
@@ -364,7 +362,7 @@ impl Draft {
         if self.fork.loaded(self.partition).is_none_or(|state| !state.ends) {
             return Ok(());
         }
-        let (uses_local_clock, version) = (cx.has_bug(InjectedBug::ExpiryByLocalClock), cx.view.version());
+        let uses_local_clock = cx.has_bug(InjectedBug::ExpiryByLocalClock);
         self.with_fork(cx, |draft, overlay, now| {
             let object = Object::new(draft.fork.read_live(overlay, key, &Scope::Text, (Omit::Expired, now.wall_ms))?);
             for (generation, stamp, at_ms) in expiries(&object) {
@@ -381,7 +379,7 @@ impl Draft {
                         }
                         // The length of the TTL still shows which plain writes have followed the expiry.
                         let ttl_ms = at_ms.saturating_sub(stamp.hlc.wall_ms());
-                        (Some(if Capability::Provenance.is_in(version) { ttl_ms } else { ENDED_MS }), true)
+                        (Some(ttl_ms), true)
                     }
                     // Garbage collection has reopened the generation by a plain write. A leader that lacked that write
                     // would take the new entries for expired, so the draft repeats it.

@@ -72,7 +72,7 @@ pub(crate) struct Sender {
 
 /// One shard's part in the serial commands of its partitions.
 pub(crate) struct Serial {
-    /// An entry for each partition that this node holds, from cluster version 7 on.
+    /// An entry for each partition that this node holds.
     registers: BTreeMap<Partition, Register>,
     share: LaneShare,
     wakes: BTreeSet<(u64, Partition)>,
@@ -241,10 +241,7 @@ impl Serial {
             cx.send(node, partition, SerialBody::NoRoom);
         }
         match body {
-            SerialBody::Forward(command) => self.handle_forward(cx, sender, command, None),
-            SerialBody::DatedForward { command, sender_ms } => {
-                self.handle_forward(cx, sender, command, Some(sender_ms))
-            }
+            SerialBody::Forward(command) => self.handle_forward(cx, sender, command),
             SerialBody::Answer { ticket, answer } => self.handle_answer(cx, node, ticket, *answer),
             SerialBody::Ping => {
                 cx.send(node, partition, if has_room { SerialBody::Pong } else { SerialBody::NoRoom });

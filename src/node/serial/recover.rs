@@ -18,7 +18,6 @@ use crate::node::fence::Fences;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
 use crate::node::replica::Overlay;
-use crate::ring::capability::Capability;
 use crate::ring::record::Phase;
 use crate::ring::view::View;
 use crate::storage::StoreError;
@@ -167,7 +166,7 @@ impl Serial {
     pub(super) fn plan_inquiries(&mut self, options: &ShardOptions, view: &View, trust: Trust, overlay: &mut Overlay) {
         self.next += 1;
         for partition in self.share.partitions(view.layout.partitions) {
-            if !view.has(Capability::Terms) || !view.is_holder(partition, options.me) {
+            if !view.is_founded() || !view.is_holder(partition, options.me) {
                 self.wake(partition, u64::MAX);
                 self.registers.remove(&partition).iter().for_each(|register| register.voter.delete(overlay));
                 continue;
@@ -199,7 +198,7 @@ impl Serial {
     pub fn count_obstacles(&self, options: &ShardOptions, view: &View, fences: &Fences) -> (u64, u64) {
         let (mut stopped, mut waiting) = (0, 0);
         let partitions = self.share.partitions(view.layout.partitions);
-        for partition in partitions.filter(|_| view.has(Capability::Terms)) {
+        for partition in partitions.filter(|_| view.is_founded()) {
             let is_up = |node| node == options.me || view.is_up(node);
             let is_awaited = |node| !is_up(node) && view.is_active(node) && !fences.is_fenced(view, node);
             let waits = self.registers.get(&partition).is_some_and(|register| register.voter.trust == Trust::Lost)

@@ -17,7 +17,6 @@ use crate::data::op::Key;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::Replica;
 use crate::node::replies::StoredReply;
-use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::codec;
 use crate::wire::serial::Task;
@@ -34,18 +33,14 @@ pub(super) enum Attempt {
 }
 
 impl Command {
-    /// Returns true for a single write that has an operation ID and stores no reply.
-    fn is_first_attempt(&self) -> bool {
+    /// Returns true for a single write that has an operation ID and stores no reply. Such a write may be sent again.
+    pub fn is_first_attempt(&self) -> bool {
         matches!(&self.task, Task::Single(call) if !call.stores_reply && call.request.op_id.is_some()) && self.writes()
-    }
-
-    pub fn may_be_resent(&self, cx: &SerialContext) -> bool {
-        cx.view.has(Capability::SerialResends) && self.is_first_attempt()
     }
 
     /// Makes a write that may have reached a leader repeatable, if that is possible.
     pub fn prepare_resend(&mut self, cx: &mut SerialContext) {
-        if self.may_be_resent(cx)
+        if self.is_first_attempt()
             && let Task::Single(call) = &mut self.task
         {
             cx.stats.add("serial_resends_total", 1);
@@ -57,8 +52,6 @@ impl Command {
     /// `is_confirmed` is true if a round has confirmed the command.
     pub fn attempt(&self, cx: &SerialContext, is_confirmed: bool) -> Attempt {
         match self.request() {
-            // The sender may learn of cluster version 9 before this node does.
-            _ if !cx.view.has(Capability::DatedSerialForwards) => Attempt::Ordinary,
             _ if self.is_first_attempt() => Attempt::First { is_checked: is_confirmed || !self.sees_plain_writes() },
             Some(request) if request.is_resent() && !cx.has_bug(InjectedBug::UnknownIdsTakenForNew) => {
                 // The deadline has travelled by the wall clocks.

@@ -12,7 +12,6 @@ use super::unit::unit_lost;
 use super::{Register, Sender, Serial, SerialContext};
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Outcome, RequestError};
-use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
 use crate::wire::serial::{Answer, Forwarded, SerialBody, Task};
@@ -51,7 +50,7 @@ struct Forward {
 impl Forward {
     /// Returns true if the command should go to another node, or fail if it cannot.
     fn is_hopeless(&self, cx: &SerialContext) -> bool {
-        let is_movable = self.command.is_repeatable() || self.command.may_be_resent(cx);
+        let is_movable = self.command.is_repeatable() || self.command.is_first_attempt();
         match self.command.task {
             Task::Single(_) if is_movable => self.is_lost || !cx.responds(self.to),
             _ => !cx.may_respond(self.to) || self.is_lost && !cx.responds(self.to),
@@ -125,12 +124,11 @@ impl Serial {
         &mut self,
         cx: &mut SerialContext,
         Sender { node: from, partition, .. }: Sender,
-        Forwarded { ticket, task, timeout_us, expires_ms, path }: Forwarded,
-        sender_ms: Option<u64>,
+        Forwarded { ticket, task, timeout_us, expires_ms, path, sender_ms }: Forwarded,
     ) -> Result<(), StoreError> {
         let timeout_us = timeout_us.min(expires_ms.saturating_sub(cx.now.wall_ms).saturating_mul(1_000));
         let mut command = Command::new(cx, Origin::Peer { node: from, ticket }, partition, task, timeout_us);
-        (command.path, command.sender_ms) = (path, sender_ms.unwrap_or(command.sender_ms));
+        (command.path, command.sender_ms) = (path, sender_ms);
         // The sender evidently does not lead, and a route that has brought the command back reaches no leader.
         let has_returned = command.path.contains(&cx.options.me);
         if self.router.detours.get(&command.partition).is_some_and(|(node, _)| *node == from || has_returned) {
@@ -148,7 +146,7 @@ impl Serial {
         let (partition, view) = (command.partition, cx.view);
         let is_first_owner =
             view.is_owner(partition, cx.options.me) && command.path.iter().all(|node| !view.is_owner(partition, *node));
-        let may_survey = is_first_owner && view.has(Capability::SerialSurveys) && view.owner_count() > 1;
+        let may_survey = is_first_owner && view.owner_count() > 1;
         let is_free = |register: &&mut Register| {
             register.voter.may_vote() && register.leader.as_ref().is_none_or(|leader| leader.is_idle())
         };
@@ -307,7 +305,7 @@ impl Serial {
             return command.fail(cx, RequestError::Overloaded(format!("{count} serial commands are in flight")));
         }
         // An idle link may have been cut long ago, and a command that cannot be sent again would fail on it.
-        let is_at_risk = !command.is_repeatable() && !command.may_be_resent(cx) && !command.continues_unit();
+        let is_at_risk = !command.is_repeatable() && !command.is_first_attempt() && !command.continues_unit();
         if is_at_risk && cx.now.mono_us >= cx.health.answered_us(to) + ROUTE_US {
             self.router.pinged.insert(to);
             self.peers.ping(cx, to, command.partition);
@@ -321,12 +319,9 @@ impl Serial {
             timeout_us: left_us - answer_us(left_us) / (command.path.len() as u64 + 1),
             expires_ms: cx.now.wall_ms + left_us / 1_000,
             path: command.path.iter().copied().chain([cx.options.me]).collect(),
+            sender_ms: command.sender_ms,
         };
-        let body = match cx.view.has(Capability::DatedSerialForwards) {
-            true => SerialBody::DatedForward { command: forwarded, sender_ms: command.sender_ms },
-            false => SerialBody::Forward(forwarded),
-        };
-        cx.send(to, command.partition, body);
+        cx.send(to, command.partition, SerialBody::Forward(forwarded));
         cx.stats.add("forwards_total", 1);
         self.router.review_by(cx, command.deadline_us);
         self.router
@@ -381,7 +376,7 @@ impl Serial {
             let (to, partition) = (forward.to, forward.command.partition);
             if forward.command.has_expired(cx) || forward.is_hopeless(cx) {
                 let mut command = forward.unanswered();
-                let is_movable = command.is_repeatable() || command.may_be_resent(cx);
+                let is_movable = command.is_repeatable() || command.is_first_attempt();
                 if command.has_expired(cx) || !is_movable || is_circling(&command) {
                     let error = missed(cx.view.name_of(to));
                     command.fail(cx, error);

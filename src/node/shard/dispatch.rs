@@ -24,7 +24,7 @@ use crate::wire::row_digests::SyncPage;
 
 use super::{Background, Shard, reply};
 use crate::wire::carriers::signal::FENCED;
-use crate::wire::forward::{Extra, Forward};
+use crate::wire::forward::Forward;
 
 /// The contents of a [`Body::Repair`] message.
 struct RepairRows {
@@ -172,12 +172,12 @@ impl Shard {
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
                 coordinator.take_tallied(&mut cx, from, ticket, dots)?;
             }
-            Body::Forward { ticket, request } => {
-                self.take_forward(now, from, Forward { ticket, request, extra: Extra::None }, overlay, out)?;
+            Body::Forward { ticket, request, extra } => {
+                self.take_forward(now, from, Forward { ticket, request, extra }, overlay, out)?;
             }
-            Body::ForwardReply { ticket, response } => {
+            Body::ForwardReply { ticket, response, proof } => {
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
-                coordinator.take_forward_reply(&mut cx, from, ticket, *response, None)?;
+                coordinator.take_forward_reply(&mut cx, from, ticket, *response, proof)?;
             }
             // The pull brings these writes with their operation IDs. Rows alone would force a comparison of all IDs.
             Body::Repair { ticket: None, .. } if repair.anti_entropy.expects_writes(partition) => {}

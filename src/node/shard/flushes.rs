@@ -9,7 +9,6 @@ use crate::node::event::Event;
 use crate::node::flush::barrier::Barrier;
 use crate::node::flush::{Flushes, Ready};
 use crate::node::replica::Overlay;
-use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::levels::{LevelBody, LevelMessage};
 use crate::wire::shard_message::Message;
@@ -44,7 +43,7 @@ impl Shard {
     }
 
     fn can_store_flushes(&self) -> bool {
-        self.view.has(Capability::Flushes) && self.view.is_active(self.options.me)
+        self.view.is_founded() && self.view.is_active(self.options.me)
     }
 
     /// Keeps the flush record in a message that this node rejects because it has yet to learn of its membership.

@@ -17,11 +17,9 @@ use crate::node::io::{RequestTicket, Traffic};
 use crate::node::replica::Overlay;
 use crate::node::shortcuts::Shortcuts;
 use crate::node::{freshness, probes, serial, session};
-use crate::ring::capability::Capability;
 use crate::storage::StoreError;
-use crate::wire::forward::{Extra, Forward};
 use crate::wire::levels::{AskedOperation, Bounds, LevelBody, LevelMessage, Probe};
-use crate::wire::message::{PeerMessage, Ticket};
+use crate::wire::message::Ticket;
 use crate::wire::zone::ZoneBody;
 
 impl Shard {
@@ -90,9 +88,7 @@ impl Shard {
         if let Some(token) = &terms.session {
             session::check(token, &self.view, now.wall_ms, self.options.clock_ahead_max_ms)?;
         }
-        let is_serial = serial::applies(request, terms, &self.view)?;
-        let is_too_new = (is_serial || terms.is_bounded()) && !self.view.has(Capability::Terms);
-        if is_too_new { Err(TermsError::NotFinalized) } else { Ok(is_serial) }
+        serial::applies(request, terms, &self.view)
     }
 
     /// Starts a request that is not serial.
@@ -121,13 +117,13 @@ impl Shard {
         overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
-        let is_unwanted = !self.view.has(Capability::Terms)
+        let is_unwanted = !self.view.is_founded()
             || partition.0 >= self.view.layout.partitions
             || self.fences.refuses(&self.view, from);
-        // A node that has lost its disk stores writes before it learns the cluster version, and a fenced sender is told so.
+        // A node that has lost its disk stores writes before it learns the cluster record, and a fenced sender is told so.
         if is_unwanted && !matches!(body, LevelBody::Writes(_) | LevelBody::Together(_)) {
             if let LevelBody::Flush { id, news } = body
-                && !self.view.has(Capability::Terms)
+                && !self.view.is_founded()
             {
                 self.background.flushes.keep_early(from, (partition, id), news);
             }
@@ -140,14 +136,6 @@ impl Shard {
                 let (sender, has_room) = (serial::Sender { node: from, epoch, partition }, self.has_room);
                 return self
                     .with_serial(now, overlay, out, |serial, cx| serial.handle_message(cx, sender, body, has_room));
-            }
-            LevelBody::Forward { ticket, request, bounds } => {
-                let forward = Forward { ticket, request: *request, extra: Extra::Bounds(bounds) };
-                return self.take_forward(now, from, forward, overlay, out);
-            }
-            LevelBody::VouchedForward { ticket, request, seen } => {
-                let extra = if epoch == self.view.epoch() { Extra::Voucher(seen) } else { Extra::None };
-                return self.take_forward(now, from, Forward { ticket, request: *request, extra }, overlay, out);
             }
             LevelBody::Flush { id, news } => {
                 return self.with_flushes(now, overlay, out, |flushes, cx| {
@@ -193,19 +181,6 @@ impl Shard {
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
                 return coordinator.take_early_reply(&mut cx, (from, partition), early);
             }
-            LevelBody::ForwardReply { ticket, response, proof } => {
-                let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
-                return coordinator.take_forward_reply(&mut cx, from, ticket, *response, Some(proof));
-            }
-            LevelBody::ReleasedReply(message) => {
-                let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
-                return coordinator.take_released_reply(&mut cx, from, partition, message);
-            }
-            LevelBody::DecidedRead(body) => {
-                return self.handle_message(now, from, Box::new(PeerMessage { partition, body: *body }), overlay, out);
-            }
-            LevelBody::AskContext { ticket, .. } => LevelBody::Context { ticket, seen: None },
-            LevelBody::Context { .. } => return Ok(()),
             LevelBody::Round { probe, operations } => self.answer_round(epoch, &probe, &operations, overlay)?,
             LevelBody::RoundReply { reply, known } => {
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);

@@ -48,7 +48,6 @@ use std::sync::Arc;
 use crate::data::clock::Now;
 use crate::data::id::{Incarnation, NodeId, Partition, mix64};
 use crate::data::op::{Op, RequestError};
-use crate::ring::capability::Capability;
 use crate::ring::lanes::LaneMap;
 use crate::ring::view::View;
 use crate::storage::{StoreError, Tables};
@@ -69,7 +68,6 @@ use super::hints::handoff::Handoff;
 use super::injected_bugs::InjectedBug;
 use super::last_stop::LastStop;
 use super::log_records::{self, Packing};
-pub use super::released::run_turn;
 use super::repair::{Job, Repair};
 use super::replica::cache::object_cache::Objects;
 use super::replica::{Overlay, Replica};
@@ -424,7 +422,7 @@ impl Shard {
     pub(crate) fn packing(&mut self) -> Packing {
         let ShardOptions { lane, lanes, objects_bytes, planted, .. } = self.options;
         let bytes_max = log_records::memory_bytes(objects_bytes.saturating_mul(lanes.into())) / u64::from(lanes);
-        let packs = self.view.has(Capability::LogRecords) && self.replica.shortcuts.allows(Shortcut::LogRecord);
+        let packs = self.replica.shortcuts.allows(Shortcut::LogRecord);
         // A healthy cluster trims an entry after one to two times `log_keep_us`.
         let (now_us, age_max_us) = (self.replica.now_us, self.options.log_keep_us.saturating_mul(3));
         Packing { lane, now_us, age_max_us, bytes_max: if packs { bytes_max as usize } else { 0 }, bug: planted }
@@ -466,9 +464,7 @@ impl Shard {
         self.expiries.collect(out);
         self.apply_scan_lookups(out);
         self.background.flushes.collect(out);
-        if self.view.has(Capability::SharedIncrements) {
-            self.replica.unshared.attach(&mut out.sends);
-        }
+        self.replica.unshared.attach(&mut out.sends);
         self.key_lister.finish(overlay);
         self.background.scrubber.save(&self.options, &self.replica.share, &self.view, overlay);
         self.replica.finish(overlay);
@@ -501,13 +497,6 @@ impl Shard {
     /// of allocating. The caller must then switch to a new incarnation, or dots would be reused.
     pub fn take_data_loss_flag(&mut self) -> bool {
         std::mem::take(&mut self.replica.amnesia)
-    }
-
-    /// The former name of [`Shard::take_data_loss_flag`].
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `take_data_loss_flag`")]
-    pub fn take_amnesia(&mut self) -> bool {
-        self.take_data_loss_flag()
     }
 
     /// Switches to a new incarnation (writer ID), under which all later dots are allocated.

@@ -7,7 +7,6 @@ use super::dispatch::requested_abridgement;
 use crate::data::clock::Now;
 use crate::data::id::Partition;
 use crate::data::op::{Key, Op, Request};
-use crate::node::coordinator::read::count::may_count_locally;
 use crate::node::event::Event;
 use crate::node::repair::pulls::row_page_bytes;
 use crate::node::replica::sync::digest::piece_extent;
@@ -63,12 +62,12 @@ impl Shard {
         let deleted_max =
             if decoded.step_role() == Some(StepRole::Whole) { STEP_ROWS } else { self.options.entries_max };
         let (operation, limits) = (decoded.operation(op), (WalkLimits::of(&self.options), deleted_max));
-        if decoded.check(op, self.view.version()).is_err() || operation.check(&self.options).is_err() {
+        if decoded.check().is_err() || operation.check(&self.options).is_err() {
             return Ok(());
         }
         let (needs, entries_max) = (operation.needs(), self.options.entries_max);
         if let (Handling::Counts, OwnRows::Of(own)) = (needs.handling, needs.rows)
-            && may_count_locally(&self.view, self.options.me, self.replica.partition_of(key), &request.consistency)
+            && self.view.is_owner(self.replica.partition_of(key), self.options.me)
             && self.replica.counting_once(None, |it| it.rehearse_count(overlay, now, (key, own), entries_max))?
         {
             return Ok(());

@@ -40,9 +40,7 @@ impl Shard {
                         | Body::Fenced { .. }
                 ),
                 Message::Level(level) => {
-                    matches!(level.body, LevelBody::DecidedRead(_) | LevelBody::Serial(_))
-                        && !message.is_forward()
-                        && message.response().is_none()
+                    matches!(level.body, LevelBody::Serial(_)) && !message.is_forward() && message.response().is_none()
                         || message.data_bodies().iter().any(|body| matches!(body, Body::Repair { .. }))
                 }
                 Message::Handover(_) => true,

@@ -68,6 +68,11 @@ pub struct ShardStatus {
 }
 
 impl Shard {
+    #[cfg(test)]
+    pub(in crate::node) fn consents_to(&self, fence: crate::wire::message::Fence) -> bool {
+        self.background.gc.consents.contains(&fence)
+    }
+
     /// Returns a snapshot of this shard's gauges and counters.
     pub fn status(&self) -> ShardStatus {
         let Background { repair, gc, scrubber, .. } = &self.background;
@@ -177,12 +182,6 @@ impl Shard {
     /// log.
     pub fn take_condition_changes(&mut self) -> Vec<(NodeCondition, bool)> {
         std::mem::take(&mut self.condition_changes)
-    }
-
-    /// The former name of [`Shard::take_condition_changes`].
-    #[doc(hidden)]
-    pub fn take_turns(&mut self) -> Vec<(NodeCondition, bool)> {
-        self.take_condition_changes()
     }
 
     /// Drains the messages that need an operator's attention, such as scrub mismatches and fenced members.

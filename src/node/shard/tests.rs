@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::*;
 use crate::data::id::OpId;
 use crate::data::op::{Condition, Key, Op, Request, ScanRequest, SetExpiry};
-use crate::node::io::{Input, Outbox};
+use crate::node::event::{ClientRequest, News};
 use crate::ring::record::tests::finalized;
 use crate::storage::{Batch, MemoryStore, Space, Storage, Visitor};
 
@@ -74,27 +74,35 @@ impl Node {
         Self::start(self.store, self.now.wall_ms + 1)
     }
 
-    fn run(&mut self, after_ms: u64, inputs: impl IntoIterator<Item = Input>) -> Outbox {
+    fn run(&mut self, after_ms: u64, inputs: impl IntoIterator<Item = Event>) -> Effects {
         self.now = Now { wall_ms: self.now.wall_ms + after_ms, mono_us: self.now.mono_us + after_ms * 1_000 };
-        run_turn(&mut self.shard, self.now, &self.store, inputs).unwrap()
+        let (mut overlay, mut out) = (Overlay::new(&self.store as &dyn Storage), Effects::new(self.shard.epoch()));
+        self.shard.begin(self.now);
+        for event in inputs {
+            self.shard.handle_event(self.now, event, &mut overlay, &mut out).unwrap();
+        }
+        self.shard.run_timers(self.now, &mut overlay, &mut out).unwrap();
+        self.shard.end_batch(&mut overlay, &mut out);
+        self.store.commit(&overlay.into_batch(), out.needs_sync()).unwrap();
+        out
     }
 
-    fn request(&self, key: &str, op: Op) -> Input {
+    fn request(&self, key: &str, op: Op) -> Event {
         let op_id = Some(OpId::new(self.now.wall_ms, [0; 10]));
         let request = Request { op_id, fresh: true, ..Request::new(Key::new(key.to_owned()), op) };
-        Input::Request { ticket: 1, request, sole: true }
+        Event::Request(ClientRequest { ticket: 1, request, terms: None, sole: true })
     }
 
     fn write(&mut self, key: &str, op: Op) {
-        self.run(1, [self.request(key, op)]).replies.remove(0).1.result.unwrap();
+        self.run(1, [self.request(key, op)]).replies.remove(0).response.result.unwrap();
     }
 
     /// Counts the keys with the hash tag `{t}` in pages of `limit`. `before` runs in the batch of the first page.
-    fn count(&mut self, limit: u32, mut before: Option<Input>) -> usize {
+    fn count(&mut self, limit: u32, mut before: Option<Event>) -> usize {
         let (partition, mut after, mut count) = (self.shard.view.partition_of(b"t"), None, 0);
         loop {
             let scan = ScanRequest { partition, after, limit, timeout_us: 1_000_000, majority: false };
-            let inputs = before.take().into_iter().chain([Input::Scan { ticket: 2, scan }]);
+            let inputs = before.take().into_iter().chain([Event::Scan { ticket: 2, scan }]);
             let page = self.run(1, inputs).pages.remove(0).1.unwrap();
             assert!(page.keys.len() <= limit as usize);
             (after, count) = (page.next, count + page.keys.len());
@@ -154,7 +162,7 @@ fn a_scrub_compares_each_row_once_across_restarts_and_bypasses_the_cache() {
     let mut node = Node::new();
     ["a", "b"].into_iter().for_each(|key| node.write(key, members(1_500)));
     node.store.bytes.set(0);
-    node.run(1, [Input::Scrub]);
+    node.run(1, [Event::News(News::Scrub)]);
     assert_eq!((node.shard.background.scrubber.scrub.report().rows, node.store.bytes.get()), (512, 0));
     for _ in 0..5 {
         node = node.restart();

@@ -5,7 +5,6 @@ use super::*;
 use crate::data::consistency::Level;
 use crate::data::op::RequestError;
 use crate::node::replica::RECENT_US;
-use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
 
 /// Starts a write at `all` that only the second fallback node can complete.
 fn write_past_two_cuts() -> (Cluster, RequestTicket) {
@@ -230,18 +229,14 @@ fn swap(value: &'static str) -> Op {
 }
 
 #[test]
-fn the_retry_of_an_overwritten_swap_gets_its_reply_from_cluster_version_7() {
-    for version in RECORD_VERSION..=LATEST_VERSION {
-        let mut cluster = Cluster { remember: true, ..Cluster::new() };
-        cluster.set_version(version);
-        cluster.run(0, "k", put("old"));
-        let first = cluster.request("k", swap("new"), Consistency::ONE);
-        let reply = cluster.call(0, first.clone(), Terms::default()).0.result.unwrap();
-        cluster.run(0, "k", put("last"));
-        let expected = if version < SNAPSHOTS_VERSION { Err(RequestError::reply_lost()) } else { Ok(reply) };
-        assert_eq!(cluster.call(1, Request { fresh: false, ..first }, Terms::default()).0.result, expected);
-        assert_eq!(cluster.run(0, "k", Op::Get), text("last"));
-    }
+fn the_retry_of_an_overwritten_swap_gets_its_reply() {
+    let mut cluster = Cluster { remember: true, ..Cluster::new() };
+    cluster.run(0, "k", put("old"));
+    let first = cluster.request("k", swap("new"), Consistency::ONE);
+    let reply = cluster.call(0, first.clone(), Terms::default()).0.result.unwrap();
+    cluster.run(0, "k", put("last"));
+    assert_eq!(cluster.call(1, Request { fresh: false, ..first }, Terms::default()).0.result, Ok(reply));
+    assert_eq!(cluster.run(0, "k", Op::Get), text("last"));
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crate::node::coordinator::unit::trial::Halt;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{RequestTicket, ShardOptions};
 use crate::ring::layout::Layout;
-use crate::ring::record::{Change, LATEST_VERSION, PROVENANCE_VERSION, Phase, Record};
+use crate::ring::record::{Change, LATEST_VERSION, Phase, Record};
 use crate::ring::view::View;
 use crate::wire::bundle::{Bundle, COMMANDS_MAX, Command, Decline, Turn, Verdict, Work};
 use crate::wire::unit::{Action, Claim, Envelope, LockId, Place};
@@ -395,20 +395,6 @@ fn a_script_fails_if_a_write_reaches_too_few_owners() {
     }
 }
 
-#[test]
-fn below_cluster_version_10_a_script_that_pops_is_declined_and_takes_no_element() {
-    for (driver, next) in [(0, Op::Get), (0, put("started")), (1, Op::Get), (1, put("started"))] {
-        let mut cluster = Cluster::distant();
-        cluster.set_version(PROVENANCE_VERSION);
-        cluster.run(0, "k", add("job"));
-        cluster.wait(1);
-        let ticket = cluster.send_script_from(driver, vec![("k", pop()), (NEAR, next)]);
-        assert_eq!(cluster.verdict(ticket), Verdict::Declined(Decline::Unfit));
-        assert_eq!(cluster.run(0, "k", Op::SetMembers), Reply::Members(vec!["job".into()]));
-        assert_eq!(cluster.run(0, NEAR, Op::Get), Reply::Value(None));
-    }
-}
-
 fn move_member(member: &'static str) -> Vec<(&'static str, Op)> {
     vec![(NEAR, add(member)), ("k", Op::SetRemove { members: vec![member.into()] })]
 }
@@ -449,16 +435,6 @@ fn a_full_disk_refuses_a_whole_move() {
     cluster.full.extend([1, 2]);
     let ticket = cluster.send_script(move_member("job"));
     assert!(matches!(cluster.verdict(ticket), Verdict::Script { failure: Some(_), .. }));
-    assert_eq!(places(&mut cluster), [true, false]);
-}
-
-#[test]
-fn below_cluster_version_10_a_script_that_moves_is_declined() {
-    let mut cluster = Cluster::distant();
-    cluster.set_version(PROVENANCE_VERSION);
-    cluster.run(0, "k", add("job"));
-    let ticket = cluster.send_script(move_member("job"));
-    assert_eq!(cluster.verdict(ticket), Verdict::Declined(Decline::Unfit));
     assert_eq!(places(&mut cluster), [true, false]);
 }
 

@@ -11,6 +11,7 @@ use crate::data::op::{Condition, Op, Reply, Request, SetExpiry};
 use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
 use crate::data::terms::Terms;
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::shortcuts::{Shortcut, Shortcuts};
 
 const CLIENTS: usize = 30;
 
@@ -120,10 +121,10 @@ fn no_write_takes_an_element_that_a_longer_one_has_selected() {
 
 #[test]
 fn a_pop_at_one_takes_no_element_that_a_longer_pop_has_selected() {
-    // A cluster of version 7 has no confirmations, so each phase of the long pop takes a round trip.
+    // Without rounds, each phase of the long pop takes a round trip.
     for delay_ms in [30, 90, 150] {
         let mut cluster = Cluster::distant();
-        cluster.set_version(7);
+        cluster.forbid_rounds();
         cluster.run(0, "k", push(values(3_000)));
         let long = cluster.request("k", pop(2_500), Consistency::default());
         let long = cluster.submit(0, long, Terms::default());
@@ -161,9 +162,9 @@ fn a_capped_list_takes_two_round_trips_for_each_push_and_trim() {
 
 #[test]
 fn a_forwarded_pop_keeps_waiting_at_an_owner_whose_queue_is_long() {
-    // A cluster of version 7 has no confirmations, so each pop holds the key for two round trips.
+    // Without rounds, each pop holds the key for two round trips.
     let mut cluster = Cluster::distant();
-    cluster.set_version(7);
+    cluster.forbid_rounds();
     cluster.run(0, "k", zadd(1_000));
     let (popped, _) = cluster.run_at_nodes([0, 1, 2].repeat(3).into_iter().map(|node| (node, zpopmin())));
     assert_eq!(distinct(&popped), 9);
@@ -240,7 +241,7 @@ fn a_set_wins_against_the_earlier_value_of_each_owner_that_acknowledges_it() {
 fn a_pop_does_not_take_a_popped_element_whose_push_arrives_during_its_pre_read() {
     for (planted, popped) in [(InjectedBug::None, "v0"), (InjectedBug::LateEntriesTrusted, "late")] {
         let mut cluster = Cluster::distant_with_bug(planted);
-        cluster.set_version(7);
+        cluster.forbid_rounds();
         cluster.run(0, "k", push(values(2)));
         cluster.wait(1);
         cluster.repairs = false;
@@ -263,7 +264,7 @@ fn a_pop_does_not_take_a_popped_element_whose_push_arrives_during_its_pre_read()
 fn sloppy_pops_pass_a_pop_that_holds_the_key_and_awaits_a_stalled_owner() {
     for (node, strict_pops) in [(0, 1), (1, 1), (0, 8)] {
         let mut cluster = Cluster::distant();
-        cluster.set_version(7);
+        cluster.forbid_rounds();
         cluster.run(0, "k", push(values(3_000)));
         cluster.wait(1);
         let strict = Consistency { read: Level::All, owners_only: true, ..Consistency::default() };
@@ -280,5 +281,12 @@ fn sloppy_pops_pass_a_pop_that_holds_the_key_and_awaits_a_stalled_owner() {
         replies.extend(held.into_iter().map(|ticket| cluster.answer(ticket).0.result.unwrap()));
         let popped = BTreeSet::from_iter(replies.into_iter().flat_map(members));
         assert_eq!(popped, BTreeSet::from_iter(values(2_504 + strict_pops)));
+    }
+}
+
+impl Cluster {
+    /// Makes the owners read each other's rows, instead of confirming their own copies.
+    fn forbid_rounds(&mut self) {
+        self.nodes.iter_mut().for_each(|(_, shard, _)| shard.set_shortcuts(Shortcuts::without(Shortcut::Round)));
     }
 }

@@ -11,9 +11,7 @@ use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::Replica;
 use crate::node::replies::StoredReply;
-use crate::ring::record::{LATEST_VERSION, OUTCOMES_VERSION};
 use crate::storage::Space;
-use crate::wire::levels::{LevelBody, ReleasedReply};
 
 /// Pushes an element of `size` bytes and pops it at the first owner. Returns the pop's retry and its reply.
 fn pop(cluster: &mut Cluster, size: usize) -> (Request, Reply) {
@@ -81,38 +79,19 @@ fn every_record_keeps_the_later_reply_of_a_pop_that_a_client_has_run_twice() {
 }
 
 #[test]
-fn every_owner_gets_a_small_reply_and_only_a_released_node_needs_a_message_for_it() {
+fn every_owner_gets_a_small_reply_without_a_string() {
     let set = |condition| Op::Set { value: "2".into(), expiry: SetExpiry::Never, condition, old: false };
-    for version in OUTCOMES_VERSION..=LATEST_VERSION {
-        // At version 9, only the first of these writes can carry its reply.
-        for (index, op) in [set(Condition::Present), set(Condition::Absent), increment()].into_iter().enumerate() {
-            let mut cluster =
-                Cluster { delay_us: Cluster::distant().delay_us, ..Cluster::of(&["a", "b", "c", "d"], 1) };
-            cluster.set_version(version);
-            cluster.run(0, "k", put("1"));
-            let (is_forwarded, request) = (op == increment(), cluster.request("k", op, Consistency::default()));
-            let (op_id, mut has_message) = (request.op_id.unwrap(), false);
-            cluster.submit(
-                if is_forwarded { 3 } else { 0 },
-                Request { fresh: is_forwarded, ..request },
-                Terms::default(),
-            );
-            for _ in 0..50 {
-                cluster.tick(10);
-                has_message |= cluster.queue.values().any(|(_, event)| {
-                    matches!(event, Some(Event::Peer(it)) if matches!(it.message.level(), Some(LevelBody::ReleasedReply(_))))
-                });
-            }
-            assert_eq!(
-                has_message,
-                version == OUTCOMES_VERSION || version < LATEST_VERSION && index > 0,
-                "{version}, {index}"
-            );
-            for node in 0..3 {
-                let is_in_memory = cluster.with_replica(node, |replica, _| replica.recent.replies.get(op_id).is_some());
-                assert_eq!(is_in_memory, version < LATEST_VERSION || !is_forwarded, "{version}, {index}");
-                assert_eq!(cluster.rows(node), cluster.key_rows(node));
-            }
+    for (index, op) in [set(Condition::Present), set(Condition::Absent), increment()].into_iter().enumerate() {
+        let mut cluster = Cluster { delay_us: Cluster::distant().delay_us, ..Cluster::of(&["a", "b", "c", "d"], 1) };
+        cluster.run(0, "k", put("1"));
+        let (is_forwarded, request) = (op == increment(), cluster.request("k", op, Consistency::default()));
+        let op_id = request.op_id.unwrap();
+        cluster.submit(if is_forwarded { 3 } else { 0 }, Request { fresh: is_forwarded, ..request }, Terms::default());
+        (0..50).for_each(|_| cluster.tick(10));
+        for node in 0..3 {
+            let is_in_memory = cluster.with_replica(node, |replica, _| replica.recent.replies.get(op_id).is_some());
+            assert_eq!(is_in_memory, !is_forwarded, "{index}");
+            assert_eq!(cluster.rows(node), cluster.key_rows(node));
         }
     }
 }
@@ -179,31 +158,6 @@ fn only_a_forwarded_increment_has_its_id_and_reply_in_a_record_on_disk() {
         }
         (0..1_000).for_each(|_| cluster.tick(1_000));
         assert_eq!(cluster.stored(1, Space::Meta, b'o').0, 0);
-    }
-}
-
-#[test]
-fn a_node_of_an_older_release_gets_a_reply_from_any_place() {
-    let add = Op::SetAdd { members: vec!["a".into()] };
-    for (version, op) in [(OUTCOMES_VERSION, add.clone()), (LATEST_VERSION, add), (LATEST_VERSION, increment())] {
-        let mut cluster = Cluster::of(&["z"; 4], 1);
-        cluster.set_version(version);
-        let request = cluster.request("k", op, Consistency::default());
-        let ask = LevelBody::ReleasedReply(ReleasedReply::Ask { ticket: 7, op_id: request.op_id.unwrap() });
-        cluster.call(3, request, Terms::default()).0.result.unwrap();
-        cluster.wait(1);
-        let mut out = Effects::default();
-        out.send_level(cluster.nodes[1].0, Partition(0), ask);
-        cluster.holds =
-            |envelope| matches!(envelope.message.level(), Some(LevelBody::ReleasedReply(ReleasedReply::Found { .. })));
-        out.sends.drain(..).for_each(|outgoing| cluster.send(2, outgoing));
-        cluster.tick(10);
-        let Some(LevelBody::ReleasedReply(ReleasedReply::Found { ticket: 7, copy: Some((_, value)) })) =
-            cluster.in_flight[0].message.level()
-        else {
-            panic!("no reply at version {version}")
-        };
-        assert_eq!(StoredReply::decode(value, None).unwrap().result, Ok(Reply::Integer(1)));
     }
 }
 

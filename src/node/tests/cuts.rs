@@ -169,7 +169,7 @@ fn two_attempts_of_a_pop_that_overlap_take_at_most_one_element() {
         for (node, request) in [(1, retry), (0, late)] {
             let message = Box::new(PeerMessage {
                 partition: cluster.view.partition_of(b"k"),
-                body: Body::Forward { ticket: 1, request },
+                body: Body::Forward { ticket: 1, request, extra: None },
             });
             let (from, epoch, message) = (cluster.nodes[2].0, cluster.nodes[2].1.epoch(), Message::plain(message));
             cluster.deliver(node, Event::Peer(Received { from, epoch, arrived_us: 0, message }));

@@ -6,7 +6,6 @@ use crate::data::decimal::Decimal;
 use crate::data::hyperloglog::{Sketch, SketchOp};
 use crate::data::op::{DeadlineCondition, Outcome, RequestError};
 use crate::data::sorted::{ScoreRule, SortedOp};
-use crate::ring::record::RECORD_VERSION;
 
 fn increment(field: Option<&'static str>) -> Op {
     let (by, integer) = (Decimal::from_integer(1), true);
@@ -48,10 +47,9 @@ fn racing_additions_get_the_replies_of_one_order() {
 }
 
 #[test]
-fn one_client_starts_a_key_anew_after_its_expiry_in_every_cluster_version() {
-    for (version, op) in (RECORD_VERSION..=LATEST_VERSION).flat_map(|version| additions().map(|op| (version, op))) {
+fn one_client_starts_a_key_anew_after_its_expiry() {
+    for op in additions() {
         let mut cluster = Cluster { delay_us: 10_000, ..Cluster::new() };
-        cluster.set_version(version);
         cluster.run(0, "k", op.clone());
         cluster.run(0, "k", expire_in(&cluster, 500));
         cluster.wait(1);
@@ -61,7 +59,7 @@ fn one_client_starts_a_key_anew_after_its_expiry_in_every_cluster_version() {
         });
         let replies = tickets.map(|ticket| cluster.answer(ticket).0.result.unwrap());
         let starts = replies.iter().filter(|reply| **reply == Reply::Integer(1)).count();
-        assert_eq!(starts, 1, "{op:?} in version {version}: {replies:?}");
+        assert_eq!(starts, 1, "{op:?} : {replies:?}");
     }
 }
 

@@ -361,8 +361,6 @@ fn shards_divide_the_keys_and_a_cursor_belongs_to_its_filter() {
 
     consumer.query.shard = (0, 9);
     assert_eq!(consumer.page(cluster).unwrap_err().kind(), ErrorKind::InvalidInput);
-    cluster.set_version(8);
-    assert_eq!(Consumer::new("0").page(cluster).unwrap_err().kind(), ErrorKind::NotFinalized);
 }
 
 #[test]
@@ -475,14 +473,6 @@ fn a_survey_does_not_trust_an_owner_that_has_missed_a_write() {
     cluster.call(1, request, Terms::default()).0.result.unwrap();
     cluster.wait(4);
     assert_eq!(consumer.page(cluster).unwrap().keys, ["k0"]);
-}
-
-#[test]
-fn version_9_gets_no_survey() {
-    let cluster = &mut Cluster::new();
-    cluster.set_version(9);
-    let mut call = Call::new(&Consumer::from_now(cluster).query, &cluster.view).unwrap();
-    assert!(matches!(call.next_round().unwrap().work, Work::Questions(_)));
 }
 
 /// Restarts every node with a new incarnation, as after a crash of all nodes.

@@ -21,6 +21,7 @@ use crate::ring::view::View;
 use crate::storage::{Space, Storage};
 use crate::wire::carriers::scan::{ScanMode, cutoff_in};
 use crate::wire::flush::{FlushRecord, PauseRequest};
+use crate::wire::joined::Joined;
 use crate::wire::peer_frame::{MessageBatch, PeerFrame};
 
 fn scan(cluster: &mut Cluster, mode: ScanMode, owners: u8) -> ScanPage {
@@ -401,44 +402,39 @@ fn a_round_asks_each_node_once_for_all_partitions() {
     for number in 0..20 {
         cluster.run(0, &format!("k{number}"), put("v"));
     }
-    for version in [8, 9] {
-        let scan = |number| ScanRequest {
-            partition: Partition(number),
-            after: None,
-            limit: 20,
-            timeout_us: 1_000_000,
-            majority: true,
-        };
-        let round = Event::ScanRound((0..PARTITIONS).map(|number| (u64::from(number), scan(number))).collect());
-        let (_, shard, store) = &mut cluster.nodes[0];
-        let (mut out, read) = (Effects::new(shard.epoch()), store.read.get());
-        shard.handle_event(cluster.now, round, &mut Overlay::new(store as &dyn Storage), &mut out).unwrap();
-        assert_eq!(store.read.get(), read, "the batch that starts a round reads no keys");
+    let scan = |number| ScanRequest {
+        partition: Partition(number),
+        after: None,
+        limit: 20,
+        timeout_us: 1_000_000,
+        majority: true,
+    };
+    let round = Event::ScanRound((0..PARTITIONS).map(|number| (u64::from(number), scan(number))).collect());
+    let (_, shard, store) = &mut cluster.nodes[0];
+    let (mut out, read) = (Effects::new(shard.epoch()), store.read.get());
+    shard.handle_event(cluster.now, round, &mut Overlay::new(store as &dyn Storage), &mut out).unwrap();
+    assert_eq!(store.read.get(), read, "the batch that starts a round reads no keys");
 
-        let mut batches: Vec<(NodeId, MessageBatch)> = Vec::new();
-        for Outgoing { to, epoch, message, .. } in out.sends {
-            match batches.iter_mut().find(|(node, batch)| *node == to && batch.takes(epoch, &message)) {
-                Some((_, batch)) => batch.messages.push(message),
-                None => batches.push((to, MessageBatch { epoch, messages: vec![message], traced: Vec::new() })),
-            }
+    let mut batches: Vec<(NodeId, MessageBatch)> = Vec::new();
+    for Outgoing { to, epoch, message, .. } in out.sends {
+        match batches.iter_mut().find(|(node, batch)| *node == to && batch.takes(epoch, &message)) {
+            Some((_, batch)) => batch.messages.push(message),
+            None => batches.push((to, MessageBatch { epoch, messages: vec![message], traced: Vec::new() })),
         }
-        assert_eq!(batches.len(), 3);
-        // Any further request from the coordinator is lost, so these frames must suffice.
-        cluster.cut.clear();
-        for (to, batch) in batches {
-            let frame = PeerFrame::decode(&PeerFrame::of(batch, version).encode_for(version), usize::MAX).unwrap();
-            match &frame {
-                PeerFrame::Scans { rounds, .. } => assert_eq!((version, rounds.len()), (9, 1)),
-                other => assert!(version == 8 && matches!(other, PeerFrame::Data { .. })),
-            }
-            let MessageBatch { epoch, messages, .. } = frame.into_batch();
-            for message in messages {
-                cluster.send(0, Outgoing { to, epoch, traffic: Traffic::Foreground, message });
-            }
-        }
-        cluster.cut.extend((1..4).map(|to| (0, to)));
-        out.own_pages.into_iter().for_each(|page| cluster.deliver(0, Event::OwnPage(page)));
-        assert_eq!(cluster.pages.len(), usize::from(PARTITIONS));
-        assert_eq!(cluster.pages.drain(..).map(|page| page.keys.len()).sum::<usize>(), 20);
     }
+    assert_eq!(batches.len(), 3);
+    // Any further request from the coordinator is lost, so these frames must suffice.
+    cluster.cut.clear();
+    for (to, batch) in batches {
+        let frame = PeerFrame::decode(&PeerFrame::from(batch).encode(), usize::MAX).unwrap();
+        assert!(matches!(&frame, PeerFrame::Shard { runs, .. } if matches!(runs[..], [Joined::Scans(_)])));
+        let MessageBatch { epoch, messages, .. } = frame.into_batch();
+        for message in messages {
+            cluster.send(0, Outgoing { to, epoch, traffic: Traffic::Foreground, message });
+        }
+    }
+    cluster.cut.extend((1..4).map(|to| (0, to)));
+    out.own_pages.into_iter().for_each(|page| cluster.deliver(0, Event::OwnPage(page)));
+    assert_eq!(cluster.pages.len(), usize::from(PARTITIONS));
+    assert_eq!(cluster.pages.drain(..).map(|page| page.keys.len()).sum::<usize>(), 20);
 }

@@ -6,7 +6,6 @@ use crate::data::op::{Op, Request, Response};
 use crate::data::terms::Terms;
 use crate::node::event::{ClientRequest, Event, News};
 use crate::node::injected_bugs::InjectedBug;
-use crate::ring::record::{LATEST_VERSION, OUTCOMES_VERSION, RECORD_VERSION};
 
 const ALARMS: &str = "peers_unresponsive_total";
 const PROBES: &str = "health_probes_total";
@@ -81,20 +80,17 @@ fn a_probe_corrects_a_slow_handshake() {
 
 #[test]
 fn a_write_beyond_the_quorum_finds_a_cut_and_only_an_answer_ends_it() {
-    for version in [RECORD_VERSION, LATEST_VERSION] {
-        let mut cluster = Cluster::new();
-        cluster.set_version(version);
-        cluster.cut.insert((0, 2));
-        cluster.run(0, "k", put("v"));
-        for _ in 0..20 {
-            pass(&mut cluster, 110);
-            cluster.run(2, "k", put("the peer still sends"));
-            assert!(is_reported(&cluster, 2) && !is_reported(&cluster, 1));
-        }
-        cluster.cut.clear();
-        pass(&mut cluster, 50);
-        assert!(!is_reported(&cluster, 2), "no request is needed");
+    let mut cluster = Cluster::new();
+    cluster.cut.insert((0, 2));
+    cluster.run(0, "k", put("v"));
+    for _ in 0..20 {
+        pass(&mut cluster, 110);
+        cluster.run(2, "k", put("the peer still sends"));
+        assert!(is_reported(&cluster, 2) && !is_reported(&cluster, 1));
     }
+    cluster.cut.clear();
+    pass(&mut cluster, 50);
+    assert!(!is_reported(&cluster, 2), "no request is needed");
 }
 
 #[test]
@@ -214,9 +210,8 @@ fn a_lagging_owner_asks_only_a_nearby_peer_at_one() {
 }
 
 #[test]
-fn a_forwarded_write_keeps_to_its_clients_lease_during_an_upgrade() {
+fn a_forwarded_write_keeps_to_its_clients_lease() {
     let mut cluster = Cluster::of(&["z"; 5], 1);
-    cluster.set_version(OUTCOMES_VERSION);
     let (ticket, request) = (u64::MAX, cluster.request("k", put("old"), Consistency::default()));
     cluster.stalled = Some((0, cluster.now.mono_us + 200_000));
     cluster.nodes[4].1.extend_lease(ticket, cluster.now.mono_us + 90_000);

@@ -3,13 +3,11 @@
 use super::*;
 use crate::data::decimal::Decimal;
 use crate::data::op::RequestError;
-use crate::ring::record::RECORD_VERSION;
 use crate::wire::message::Refusal;
 
 /// Runs two increments, the first of which is retried, and returns the counter on each remaining owner.
-fn count_after_loss(version: u16, (add, read): (&Op, &Op), is_hinted: bool, retries_first: bool) -> [Reply; 2] {
+fn count_after_loss((add, read): (&Op, &Op), is_hinted: bool, retries_first: bool) -> [Reply; 2] {
     let mut cluster = Cluster::of(&["z"; 4], 1);
-    cluster.set_version(version);
     cluster.isolate(Some(0));
     let first = cluster.request("k", add.clone(), Consistency::ONE);
     cluster.call(0, first.clone(), Terms::default()).0.result.unwrap();
@@ -43,15 +41,12 @@ fn a_total_brings_the_ids_that_only_its_writer_has() {
     let by = Decimal::from_integer(1);
     let in_field = Op::HashIncrement { field: "f".into(), by, integer: true };
     for (add, read) in [(Op::Increment { by, integer: true }, Op::Get), (in_field, Op::HashAll)] {
-        // Cluster version 8 sends no IDs, which shows that each history depends on them.
-        for (version, count) in [(LATEST_VERSION, 2), (8, 3)] {
-            let mut healthy = Cluster::new();
-            (0..count).for_each(|_| drop(healthy.run(0, "k", add.clone())));
-            let expected = [1, 2].map(|node| healthy.run(node, "k", read.clone()));
-            for (is_hinted, retries_first) in [(false, false), (false, true), (true, false), (true, true)] {
-                let found = count_after_loss(version, (&add, &read), is_hinted, retries_first);
-                assert_eq!(found, expected, "version {version}, hinted: {is_hinted}, retry first: {retries_first}");
-            }
+        let mut healthy = Cluster::new();
+        (0..2).for_each(|_| drop(healthy.run(0, "k", add.clone())));
+        let expected = [1, 2].map(|node| healthy.run(node, "k", read.clone()));
+        for (is_hinted, retries_first) in [(false, false), (false, true), (true, false), (true, true)] {
+            let found = count_after_loss((&add, &read), is_hinted, retries_first);
+            assert_eq!(found, expected, "hinted: {is_hinted}, retry first: {retries_first}");
         }
     }
 }
@@ -79,23 +74,19 @@ fn refuse_writes(cluster: &mut Cluster) {
 #[test]
 fn the_next_total_brings_the_id_of_a_refused_increment() {
     let add = Op::Increment { by: Decimal::from_integer(1), integer: true };
-    // Cluster version 8 sends no IDs, which shows that the history depends on them.
-    for (version, count) in [(LATEST_VERSION, "2"), (8, "3")] {
-        let mut cluster = Cluster::distant();
-        cluster.set_version(version);
-        cluster.repairs = false;
-        let first = cluster.request("k", add.clone(), Consistency::ONE);
-        cluster.submit(0, first.clone(), Terms::default());
-        refuse_writes(&mut cluster);
-        assert_eq!(cluster.run(0, "k", add.clone()), Reply::Integer(2));
-        cluster.isolate(Some(0));
-        cluster.repairs = true;
+    let mut cluster = Cluster::distant();
+    cluster.repairs = false;
+    let first = cluster.request("k", add.clone(), Consistency::ONE);
+    cluster.submit(0, first.clone(), Terms::default());
+    refuse_writes(&mut cluster);
+    assert_eq!(cluster.run(0, "k", add.clone()), Reply::Integer(2));
+    cluster.isolate(Some(0));
+    cluster.repairs = true;
 
-        let retry = Request { fresh: false, consistency: Consistency::default(), ..first };
-        cluster.call(1, retry, Terms::default()).0.result.unwrap();
-        cluster.wait(5);
-        assert_eq!(cluster.run(2, "k", Op::Get), text(count), "version {version}");
-    }
+    let retry = Request { fresh: false, consistency: Consistency::default(), ..first };
+    cluster.call(1, retry, Terms::default()).0.result.unwrap();
+    cluster.wait(5);
+    assert_eq!(cluster.run(2, "k", Op::Get), text("2"));
 }
 
 #[test]
@@ -103,9 +94,8 @@ fn a_retry_that_reaches_no_owner_after_the_handoff_claims_no_copy() {
     let by = Decimal::from_integer(6);
     let in_field = Op::HashIncrement { field: "f".into(), by, integer: true };
     let ops = [Op::Increment { by, integer: true }, in_field, Op::SetAdd { members: vec!["m".into()] }, put("v")];
-    for (op, version) in ops.iter().flat_map(|op| [RECORD_VERSION, LATEST_VERSION].map(|version| (op, version))) {
+    for op in ops {
         let mut cluster = Cluster { remember: true, ..Cluster::of(&["z"; 5], 1) };
-        cluster.set_version(version);
         cluster.isolate(Some(4));
         let first = cluster.request("k", op.clone(), Consistency::ONE);
         cluster.call(4, first.clone(), Terms::default()).0.result.unwrap();
@@ -115,6 +105,6 @@ fn a_retry_that_reaches_no_owner_after_the_handoff_claims_no_copy() {
         cluster.unreachable = vec![0, 1, 2];
         [3, 4].into_iter().for_each(|node| cluster.show_up(node, |other| other >= 3));
         let (response, _) = cluster.call(4, Request { fresh: false, ..first }, Terms::default());
-        assert_eq!(response.result, Err(RequestError::reply_lost()), "{op:?} in version {version}: {response:?}");
+        assert_eq!(response.result, Err(RequestError::reply_lost()), "{op:?} : {response:?}");
     }
 }

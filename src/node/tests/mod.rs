@@ -257,7 +257,7 @@ fn text(value: &str) -> Reply {
     Reply::Value(Some(value.to_string().into()))
 }
 
-/// Returns a view at the latest cluster version. The cases of a property test share its placement table, which is slow to build.
+/// Returns the view of a layout. The cases of a property test share its placement table, which is slow to build.
 fn view_of(layout: Layout) -> View {
     thread_local!(static LAST: Cell<Option<View>> = const { Cell::new(None) });
     let last = LAST.take().filter(|view| *view.layout == layout);
@@ -297,7 +297,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts the members of a layout at the latest cluster version, and runs no batch.
+    /// Starts the members of a layout , and runs no batch.
     fn booted(layout: Layout, options: impl Fn(NodeId) -> ShardOptions) -> Self {
         let view = view_of(layout);
         let partition = view.partition_of(b"k");
@@ -459,7 +459,7 @@ impl Cluster {
         let envelope = Envelope { from, to, epoch, traffic, message };
         // `Cluster::attempt` can make a node forward a request to itself.
         if from == to
-            && let Some(Body::ForwardReply { ticket, response }) = envelope.body()
+            && let Some(Body::ForwardReply { ticket, response, .. }) = envelope.body()
         {
             self.answers.insert(*ticket, (Response::clone(response), Proof::default()));
             return;
@@ -526,13 +526,6 @@ impl Cluster {
             self.deliver(node, Event::News(News::View(Arc::new(view))));
         }
         self.wait(3);
-    }
-
-    /// Gives every node a view with this cluster version.
-    fn set_version(&mut self, version: u16) {
-        self.view =
-            View::of_record(&Record { version, epoch: 1, ..Record::first((*self.view.layout).clone()) }).all_up();
-        self.isolate(None);
     }
 
     /// Lets a millisecond pass, and returns a first attempt with a new operation ID.

@@ -13,6 +13,7 @@ use crate::data::terms::Terms;
 use crate::node::hints::inspect_hint;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
+use crate::node::replies::{ReplyRow, StoredReply};
 use crate::storage::{Space, Storage};
 
 fn increment() -> Op {
@@ -228,43 +229,40 @@ fn an_owner_that_has_only_the_id_of_a_write_does_not_vouch_for_it() {
     }
 }
 
+/// Stores the reply to `request` as a cluster of version 7 did.
+fn store_old_reply(cluster: &mut Cluster, request: &Request, reply: Reply, unchanged: bool) {
+    let (row, reply) =
+        (ReplyRow::of_version_7(request).unwrap(), StoredReply { result: Ok(reply), unchanged, place: None });
+    let op = row.store(&reply, request, cluster.nodes[0].1.options(), cluster.now.wall_ms);
+    let store = Request { key: row.key, ..cluster.request("k", op, Consistency::default()) };
+    cluster.call(0, store, Terms::default()).0.result.unwrap();
+}
+
 #[test]
-fn a_retry_after_the_finalization_gets_the_reply_from_before_it() {
+fn a_retry_gets_the_reply_that_version_7_has_stored() {
     for serial in [None, Some(true)] {
         let (mut cluster, terms) = (Cluster::new(), Terms { serial, ..Terms::default() });
-        cluster.set_version(7);
         let values = vec!["a".into(), "b".into()];
         cluster.run(0, "k", ListOp::Push { end: End::Right, values, if_exists: false }.into_op());
         let pop = named(&mut cluster, ListOp::Pop { end: End::Left, count: 1 }.into_op());
-        for version in [7, 8] {
-            cluster.set_version(version);
-            let popped = cluster.call(1, pop.clone(), terms.clone()).0.result;
-            assert_eq!(popped, Ok(Reply::Members(vec!["a".into()])), "version {version}, {terms:?}");
-        }
+        // The only attempt of a write keeps no reply.
+        let request = Request { fresh: true, remember: false, ..pop.clone() };
+        cluster.deliver(0, Event::Request(ClientRequest { ticket: u64::MAX, request, terms: None, sole: true }));
+        let popped = cluster.answer(u64::MAX).0.result.unwrap();
+        store_old_reply(&mut cluster, &pop, popped, false);
+        assert_eq!(cluster.call(1, pop, terms).0.result, Ok(Reply::Members(vec!["a".into()])), "{serial:?}");
+        assert_eq!(cluster.run(0, "k", ListOp::Length.into_op()), Reply::Integer(1));
     }
 }
 
 #[test]
-fn a_serial_write_that_changed_nothing_before_the_finalization_does_not_run_again() {
+fn a_serial_write_that_changed_nothing_at_version_7_does_not_run_again() {
     let (mut cluster, terms) = (Cluster::new(), Terms { serial: Some(true), ..Terms::default() });
-    cluster.set_version(7);
     let delete = named(&mut cluster, Op::Delete);
-    assert_eq!(cluster.call(1, delete.clone(), terms.clone()).0.result, Ok(Reply::Bool(false)));
-    cluster.set_version(8);
+    store_old_reply(&mut cluster, &delete, Reply::Bool(false), true);
     cluster.run(0, "k", put("later"));
     assert_eq!(cluster.call(1, delete, terms).0.result, Ok(Reply::Bool(false)));
     assert_eq!(cluster.run(0, "k", Op::Get), text("later"));
-}
-
-/// A hint that was rebuilt from rows carries no operation ID. Its receiver must fetch the ID, or it could apply a retry
-/// a second time.
-#[test]
-fn a_node_that_does_not_know_of_the_finalization_repeats_the_first_reply() {
-    let mut cluster = Cluster::new();
-    let request = named(&mut cluster, Op::SetAdd { members: vec!["a".into(), "b".into()] });
-    assert_eq!(attempt(&mut cluster, 0, &request), Reply::Integer(2));
-    cluster.set_version(5);
-    assert_eq!(attempt(&mut cluster, 1, &request), Reply::Integer(2));
 }
 
 #[test]
@@ -284,11 +282,10 @@ fn a_delta_without_an_operation_id_makes_its_receiver_fetch_the_ids() {
     });
 }
 
-/// Version 6 stores no replies, so only the recorded operation ID keeps the late copy from running.
+/// The recorded operation ID keeps the late copy from running.
 #[test]
 fn a_late_copy_of_a_removal_without_an_effect_removes_no_later_member() {
     let (mut cluster, members) = (Cluster::new(), vec!["m".into()]);
-    cluster.set_version(6);
     let removal = named(&mut cluster, Op::SetRemove { members: members.clone() });
     assert_eq!(cluster.call(0, removal.clone(), Terms::default()).0.result, Ok(Reply::Integer(0)));
     cluster.run(0, "k", Op::SetAdd { members: members.clone() });

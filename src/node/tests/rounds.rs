@@ -8,7 +8,6 @@ use crate::node::effects::Effects;
 use crate::node::event::{ClientRequest, Event};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::Overlay;
-use crate::ring::record::OUTCOMES_VERSION;
 use crate::storage::Storage;
 
 const CONFIRMED: &str = "reads_confirmed_by_context_total";
@@ -100,14 +99,6 @@ fn a_deletion_joins_the_round_only_if_it_needs_its_tombstone_anyway() {
         assert_eq!(cluster.run(0, "k", Op::Delete), Reply::Bool(was_present));
         assert_eq!(cluster.count("confirmed_requests_total"), before + 1);
     }
-}
-
-#[test]
-fn a_cluster_that_may_have_older_nodes_sends_no_round() {
-    let mut cluster = Cluster::new();
-    cluster.set_version(OUTCOMES_VERSION);
-    cluster.run(0, "k", put("v"));
-    assert_eq!((get(&mut cluster).result, cluster.count(CONFIRMED)), (Ok(text("v")), 0));
 }
 
 #[test]

@@ -12,29 +12,25 @@ use crate::data::terms::Terms;
 use crate::node::event::{Event, News};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
-use crate::ring::record::{LATEST_VERSION, OUTCOMES_VERSION, PROVENANCE_VERSION};
 
 #[test]
 fn a_sibling_with_an_old_context_does_not_take_the_ttl_of_a_deleted_key() {
-    for version in [OUTCOMES_VERSION, LATEST_VERSION] {
-        let mut cluster = Cluster { repairs: false, ..Cluster::new() };
-        cluster.set_version(version);
-        let sibling = |value: &'static str, context| Op::SiblingsPut { value: value.into(), context };
-        let Reply::Siblings { context, .. } = cluster.run(0, "k", sibling("old", None)) else { panic!("no siblings") };
-        cluster.isolate(Some(2));
-        cluster.expire_after(2, 5_000);
-        assert_eq!(cluster.run(0, "k", Op::Delete), Reply::Bool(true));
-        cluster.isolate(Some(1));
-        let put = cluster.request(
-            "k",
-            sibling("new", Some(context)),
-            Consistency { read: Level::Count(1), ..Consistency::default() },
-        );
-        cluster.call(0, put, Terms::default()).0.result.unwrap();
-        cluster.repairs = true;
-        cluster.heal();
-        cluster.each_owner_answers(&Op::Exists, &Reply::Bool(true));
-    }
+    let mut cluster = Cluster { repairs: false, ..Cluster::new() };
+    let sibling = |value: &'static str, context| Op::SiblingsPut { value: value.into(), context };
+    let Reply::Siblings { context, .. } = cluster.run(0, "k", sibling("old", None)) else { panic!("no siblings") };
+    cluster.isolate(Some(2));
+    cluster.expire_after(2, 5_000);
+    assert_eq!(cluster.run(0, "k", Op::Delete), Reply::Bool(true));
+    cluster.isolate(Some(1));
+    let put = cluster.request(
+        "k",
+        sibling("new", Some(context)),
+        Consistency { read: Level::Count(1), ..Consistency::default() },
+    );
+    cluster.call(0, put, Terms::default()).0.result.unwrap();
+    cluster.repairs = true;
+    cluster.heal();
+    cluster.each_owner_answers(&Op::Exists, &Reply::Bool(true));
 }
 
 #[test]
@@ -64,12 +60,9 @@ fn an_expiry_spares_the_later_entries_of_a_collection_of_any_size() {
 }
 
 #[test]
-fn an_expiry_spares_a_later_write_of_every_other_type_from_cluster_version_9() {
-    for (write, is_old) in other_writes().into_iter().flat_map(|write| [(write.clone(), false), (write, true)]) {
+fn an_expiry_spares_a_later_write_of_every_other_type() {
+    for write in other_writes() {
         let mut cluster = Cluster::new();
-        if is_old {
-            cluster.set_version(OUTCOMES_VERSION);
-        }
         cluster.run(0, "k", write.clone());
         // No node notices this cut.
         cluster.isolated = Some(2);
@@ -79,7 +72,7 @@ fn an_expiry_spares_a_later_write_of_every_other_type_from_cluster_version_9() {
         cluster.run(0, "k", write);
         cluster.heal();
         cluster.wait(150);
-        cluster.each_owner_answers(&Op::Exists, &Reply::Bool(!is_old));
+        cluster.each_owner_answers(&Op::Exists, &Reply::Bool(true));
         cluster.run(0, "k", Op::Delete);
         cluster.collects_everything();
     }
@@ -169,9 +162,8 @@ fn counters() -> [Counter; 3] {
 
 /// Starts a rate limiter's second window while the first owner is cut off. The window's second increment is first attempted at
 /// that owner, in another generation.
-fn window_with_two_attempts(version: u16, increment: &Op) -> Cluster {
+fn window_with_two_attempts(increment: &Op) -> Cluster {
     let mut cluster = Cluster::new();
-    cluster.set_version(version);
     cluster.run(0, "k", increment.clone());
     cluster.expire_after(0, 50);
     cluster.isolate(Some(0));
@@ -183,18 +175,14 @@ fn window_with_two_attempts(version: u16, increment: &Op) -> Cluster {
 }
 
 #[test]
-fn an_expired_counter_stays_expired_from_cluster_version_10() {
+fn an_expired_counter_stays_expired() {
     for (increment, ..) in counters() {
-        for version in [PROVENANCE_VERSION, LATEST_VERSION] {
-            let mut cluster = window_with_two_attempts(version, &increment);
-            cluster.expire_after(1, 500);
-            cluster.wait(1);
-            cluster.heal();
-            cluster.each_owner_answers(&Op::Exists, &Reply::Bool(version == PROVENANCE_VERSION));
-            if version == LATEST_VERSION {
-                cluster.collects_everything();
-            }
-        }
+        let mut cluster = window_with_two_attempts(&increment);
+        cluster.expire_after(1, 500);
+        cluster.wait(1);
+        cluster.heal();
+        cluster.each_owner_answers(&Op::Exists, &Reply::Bool(false));
+        cluster.collects_everything();
     }
 }
 
@@ -202,7 +190,7 @@ fn an_expired_counter_stays_expired_from_cluster_version_10() {
 fn an_increment_expires_with_its_last_attempt_and_leaves_the_rest_of_its_tally() {
     for (increment, read, total) in counters() {
         for ttl_ms in [500, 20_000] {
-            let mut cluster = window_with_two_attempts(LATEST_VERSION, &increment);
+            let mut cluster = window_with_two_attempts(&increment);
             cluster.expire_after(1, ttl_ms);
             (0..3).for_each(|_| drop(cluster.run(0, "k", increment.clone())));
             cluster.wait(1);
@@ -223,7 +211,7 @@ fn an_increment_expires_with_its_last_attempt_and_leaves_the_rest_of_its_tally()
 #[test]
 fn a_superseded_attempt_leaves_the_retry_counted_for_good() {
     for (increment, read, total) in counters() {
-        let mut cluster = window_with_two_attempts(LATEST_VERSION, &increment);
+        let mut cluster = window_with_two_attempts(&increment);
         cluster.heal();
         for count in 2..=4 {
             cluster.each_owner_answers(&read, &total(count));
@@ -554,20 +542,18 @@ fn a_surviving_increment_is_found_behind_many_expired_ones() {
 
 #[test]
 fn an_expired_increment_stays_gone_if_the_first_owner_to_collect_it_sets_the_key() {
-    // Before cluster version 9, only the number stores the TTL of its increments.
-    for (version, planted) in [
-        (PROVENANCE_VERSION, InjectedBug::None),
-        (OUTCOMES_VERSION, InjectedBug::None),
-        (OUTCOMES_VERSION, InjectedBug::ExpiredIncrementsKept),
-    ] {
+    // A serial increment has no provenance, so only the number stores its TTL.
+    for (serial, planted) in
+        [(None, InjectedBug::None), (Some(true), InjectedBug::None), (Some(true), InjectedBug::ExpiredIncrementsKept)]
+    {
         let mut cluster = Cluster::distant();
         for node in 0..3 {
             cluster.nodes[node] = cluster.boot(ShardOptions { planted, ..ShardOptions::new(cluster.nodes[node].0) });
         }
-        cluster.set_version(version);
         cluster.wait(2);
         cluster.run(0, "k", number_until(cluster.now.wall_ms + 2_000));
-        cluster.run(0, "k", increment());
+        let request = cluster.request("k", increment(), Consistency::default());
+        cluster.call(0, request, Terms { serial, ..Terms::default() }).0.result.unwrap();
         cluster.wait(1);
         let first = (0..50_000).find_map(|_| {
             cluster.tick(20);

@@ -164,22 +164,18 @@ fn an_early_reply_waits_for_its_write() {
 }
 
 #[test]
-fn a_push_that_was_retried_elsewhere_does_not_run_again_at_a_stalled_owner_with_a_slow_clock() {
+fn a_voucher_of_unknown_age_confirms_no_write_that_its_client_may_have_retried() {
     for planted in [InjectedBug::None, InjectedBug::OldVouchersTrusted] {
         let mut cluster = Cluster::distant_with_bug(planted);
-        // A lease does not depend on the wall clock, so only an older cluster relies on the age of the voucher.
-        cluster.set_version(8);
         cluster.run(1, "k", push(&["a", "b", "c"]));
-        // The first owner gets only the forwarded request, after its sender has given up on it.
-        (cluster.repairs, cluster.stalled) = (false, Some((0, cluster.now.mono_us + 1_500_000)));
-        cluster.ahead_ms = Some((0, -1_450));
-        let request = cluster.request("k", push(&["d"]), Consistency::default());
-        let ticket = cluster.submit(1, request, Terms::default());
-        cluster.cut.insert((1, 0));
-        assert_eq!(cluster.answer(ticket).0.result, Ok(Reply::Integer(4)));
-        cluster.cut.clear();
-        let confirmed = cluster.count("confirmed_requests_total");
         cluster.wait(2);
+        cluster.repairs = false;
+        let confirmed = cluster.count("confirmed_requests_total");
+        let request = cluster.request("k", push(&["d"]), Consistency::default());
+        cluster.submit(1, request, Terms::default());
+        // The first owner gets only the forwarded request, so nothing else can confirm its copy.
+        cluster.cut.extend([(1, 0), (2, 0)]);
+        (0..50).for_each(|_| cluster.tick(1));
         assert_eq!(cluster.count("confirmed_requests_total") > confirmed, planted != InjectedBug::None);
     }
 }

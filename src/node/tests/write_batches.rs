@@ -3,7 +3,6 @@
 use super::*;
 use crate::data::consistency::Level;
 use crate::node::shortcuts::{Shortcut, Shortcuts};
-use crate::ring::record::OUTCOMES_VERSION;
 use crate::wire::levels::LevelBody;
 use crate::wire::message::Scope;
 
@@ -37,10 +36,9 @@ fn keys(count: u64) -> Vec<String> {
 }
 
 #[test]
-fn a_batch_takes_one_message_per_owner_in_each_direction_from_cluster_version_9() {
-    for (version, count, messages) in [(LATEST_VERSION, 50, 2), (LATEST_VERSION, 129, 4), (OUTCOMES_VERSION, 50, 100)] {
+fn a_batch_takes_one_message_per_owner_in_each_direction() {
+    for (count, messages) in [(50, 2), (129, 4)] {
         let mut cluster = Cluster::distant();
-        cluster.set_version(version);
         set_together(&mut cluster, &keys(count));
         for _ in 0..2 {
             assert_eq!(in_flight(&cluster), messages);

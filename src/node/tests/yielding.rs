@@ -9,18 +9,10 @@ use crate::data::terms::Terms;
 use crate::node::event::{ClientRequest, Event, News};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
-use crate::ring::record::{OUTCOMES_VERSION, Record};
 use crate::ring::view::View;
 use crate::wire::unit::{Action, Claim, Envelope, LockId};
 
 impl Cluster {
-    /// Gives every node a cluster version without leases, and lets no time pass.
-    fn lose_leases(&mut self) {
-        let record = Record { version: OUTCOMES_VERSION, epoch: 1, ..Record::first((*self.view.layout).clone()) };
-        self.view = View::of_record(&record).all_up();
-        self.announce_yielding(&[], &Vec::from_iter(0..self.nodes.len()));
-    }
-
     /// Gives the `informed` nodes a view in which exactly the `yielding` nodes yield.
     pub(super) fn announce_yielding(&mut self, yielding: &[usize], informed: &[usize]) {
         let view = yielding.iter().fold(self.view.clone(), |view, node| view.with_yielding(self.nodes[*node].0, true));
@@ -227,23 +219,10 @@ fn a_read_spares_an_owner_that_yields() {
 }
 
 #[test]
-fn a_held_request_leaves_a_silent_owner_after_the_version_has_fallen() {
-    let mut cluster = Cluster::of(&["z"; 4], 1);
-    cluster.announce_yielding(&[0], &[0]);
-    let request = Request { timeout_us: 40_000, ..cluster.request("k", claim(), Consistency::default()) };
-    cluster.submit(3, request, Terms::default());
-    cluster.lose_leases();
-    cluster.isolated = Some(0);
-    (0..30).for_each(|_| cluster.tick(1));
-    assert_eq!(cluster.count("forward_retries_total"), 1);
-}
-
-#[test]
-fn a_predecessor_forwards_a_refused_request_once_after_the_version_has_fallen() {
+fn a_predecessor_forwards_a_refused_request_once() {
     let mut cluster = Cluster::distant();
     cluster.announce_yielding(&[0], &[0, 1, 2]);
     cluster.wait(3);
-    cluster.lose_leases();
     cluster.refuses_forwards = true;
     cluster.run(1, "k", claim());
     assert_eq!(cluster.count("forwards_total"), 1);

@@ -7,7 +7,6 @@ use crate::data::op::{Condition, DeadlineCondition, Op, Reply, Request, Response
 use crate::data::terms::Terms;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{RequestTicket, ShardOptions};
-use crate::ring::record::OUTCOMES_VERSION;
 use crate::wire::unit::{Action, Claim, Envelope, LockId};
 
 const LOCAL: Consistency = Consistency { read: Level::LocalQuorum, write: Level::LocalQuorum, ..Consistency::ONE };
@@ -116,19 +115,16 @@ fn a_command_under_a_lock_takes_one_round_trip() {
 }
 
 #[test]
-fn one_client_of_all_zones_wins_at_every_cluster_version() {
-    for version in [None, Some(OUTCOMES_VERSION)] {
-        let mut cluster = two_zones(InjectedBug::None);
-        version.into_iter().for_each(|version| cluster.set_version(version));
-        timed(&mut cluster, 0, "queue", push());
-        for (key, op, won) in
-            [("lock", claim(), Reply::Bool(true)), ("queue", pop(), job()), ("log", append(), Reply::Integer(4))]
-        {
-            settle(&mut cluster);
-            let tickets = [3, 2, 1, 0].map(|node| send(&mut cluster, node, key, op.clone()));
-            let replies = tickets.map(|ticket| cluster.answer(ticket).0.result.unwrap());
-            assert_eq!(replies.iter().filter(|reply| **reply == won).count(), 1, "{replies:?}");
-        }
+fn one_client_of_all_zones_wins() {
+    let mut cluster = two_zones(InjectedBug::None);
+    timed(&mut cluster, 0, "queue", push());
+    for (key, op, won) in
+        [("lock", claim(), Reply::Bool(true)), ("queue", pop(), job()), ("log", append(), Reply::Integer(4))]
+    {
+        settle(&mut cluster);
+        let tickets = [3, 2, 1, 0].map(|node| send(&mut cluster, node, key, op.clone()));
+        let replies = tickets.map(|ticket| cluster.answer(ticket).0.result.unwrap());
+        assert_eq!(replies.iter().filter(|reply| **reply == won).count(), 1, "{replies:?}");
     }
 }
 

@@ -76,8 +76,7 @@ fn reuse_shared_generation(out: &mut Mutations, facts: &Facts) -> Option<Generat
 
 /// Gives one of the key's empty generations the expiry `at_ms` and returns it, if the write may reuse one.
 fn reuse_generation(out: &mut Mutations, facts: &Facts, at_ms: Option<u64>) -> Option<Generation> {
-    let generation =
-        out.pool.filter(|pool| at_ms.is_none() || pool.takes_expiring_values)?.spare(facts.object, facts.wall_ms)?;
+    let generation = out.pool?.spare(facts.object, facts.wall_ms)?;
     if facts.planted != InjectedBug::ReusedExpiryKept {
         let stamp = out.mint.stamp;
         out.put(Path::deadline(generation), facts.object, Put::Deadline { stamp, at_ms });

@@ -15,7 +15,6 @@ use crate::data::id::mix64;
 use crate::data::object::Object;
 use crate::data::path::Component;
 use crate::data::row::{Generation, Register};
-use crate::ring::capability::Capability;
 
 /// The bits of a generation's number that identify its pool. The other 44 distinguish the generations of one key.
 const TAG_BITS: u64 = (1 << 20) - 1;
@@ -26,9 +25,6 @@ pub(crate) struct GenerationPool<'a> {
     tag: u64,
     /// The rows that other replicas returned when they were asked for a live entry of the key.
     probed: Option<&'a Object>,
-    /// True if a `SET` with a TTL may reuse a generation. An owner of an earlier release looks for that TTL only in the
-    /// value's own row when it checks the placement of an increment.
-    pub takes_expiring_values: bool,
 }
 
 /// Returns the number of the generation that a write with this timestamp starts, outside any pool.
@@ -43,9 +39,9 @@ pub(crate) fn started_generation(value: &Register) -> bool {
 
 impl<'a> GenerationPool<'a> {
     /// `period` identifies the coordinator's process and the period in which it has reached the same nodes.
-    pub fn new(period: [u64; 3], cluster_version: u16, probed: Option<&'a Object>) -> Self {
+    pub fn new(period: [u64; 3], probed: Option<&'a Object>) -> Self {
         let tag = period.into_iter().fold(0, |hash, part| mix64(hash ^ part)) & TAG_BITS | 1;
-        Self { tag, probed, takes_expiring_values: Capability::PooledExpiries.is_in(cluster_version) }
+        Self { tag, probed }
     }
 
     /// Turns the number of a new generation into one that belongs to this pool.

@@ -19,7 +19,6 @@ use crate::data::path::{Component, key_prefix, row_key};
 use crate::data::row::{Register, Row};
 use crate::node::effects::Effects;
 use crate::node::event::{Event, Received};
-use crate::node::io::{Input, Outbox};
 use crate::node::replica::inspect;
 use crate::storage::{Space, Storage, StoreError};
 use crate::wire::codec;
@@ -49,11 +48,6 @@ struct Newer {
 }
 
 impl Facts {
-    /// Reads the disk state that the replies to these inputs must reflect. Call it before the shard processes them.
-    pub fn gather(disk: &dyn Storage, inputs: &[Input]) -> Result<Self, StoreError> {
-        Self::before(disk, &Vec::from_iter(inputs.iter().map(|input| input.clone().into_event(0, 0))))
-    }
-
     pub(crate) fn before(disk: &dyn Storage, inputs: &[Event]) -> Result<Self, StoreError> {
         let mut facts = Self::default();
         let received = inputs.iter().filter_map(|input| match input {
@@ -100,10 +94,6 @@ impl Facts {
     }
 
     /// Checks the replies in `out` against the disk state that was recorded before the batch. Call it after the commit.
-    pub fn judge(&self, disk: &dyn Storage, out: &Outbox) -> Result<(), String> {
-        self.judge_sends(disk, out.sends.iter().map(|(to, _, message)| (to, message)))
-    }
-
     pub(crate) fn judge_effects(&self, disk: &dyn Storage, out: &Effects) -> Result<(), String> {
         out.sends.iter().try_for_each(|send| {
             let singles = send.message.singles();

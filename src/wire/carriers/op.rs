@@ -19,14 +19,13 @@ use crate::data::step::StepOp;
 use crate::data::stream::StreamOp;
 use crate::data::stream_group::GroupOp;
 use crate::data::types::Type;
-use crate::ring::capability::Capability;
 use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
 use crate::wire::message::Collection;
 use crate::wire::unit::{Action, Envelope};
 
-/// The encoding of [`KeyOp::FinishDelete`], which nodes know from cluster version 7.
+/// The encoding of [`KeyOp::FinishDelete`].
 const FINISH_DELETE: Extended = Extended { tag: Tag::FINISH_DELETE, access: Access::Remove, payload: &[] };
-/// The encodings of [`SetOp::QuickLength`] and [`HashOp::QuickLength`], which nodes know from cluster version 8.
+/// The encodings of [`SetOp::QuickLength`] and [`HashOp::QuickLength`].
 const SET_LENGTH: Extended = Extended { tag: Tag::QUICK_LENGTH, access: Access::Read, payload: b"s" };
 const HASH_LENGTH: Extended = Extended { tag: Tag::QUICK_LENGTH, access: Access::Read, payload: b"h" };
 
@@ -109,27 +108,13 @@ impl Decoded {
         if let Carried::InRole(role, ..) = self.0.as_deref()? { Some(*role) } else { None }
     }
 
-    /// Refuses an operation that is malformed, or that some node of a cluster at `cluster_version` may be unable to
-    /// decode. `op` must be the `Op` from which this value was decoded.
-    pub fn check(&self, op: &Op, cluster_version: u16) -> Result<(), RequestError> {
-        let Some(carried) = self.0.as_deref() else { return Ok(()) };
-        if let Carried::InRole(_, op, decoded) = carried {
-            return decoded.check(op, cluster_version);
+    /// Refuses an operation that is malformed.
+    pub fn check(&self) -> Result<(), RequestError> {
+        match self.0.as_deref() {
+            Some(Carried::InRole(_, _, decoded)) => decoded.check(),
+            Some(Carried::Malformed(_)) => Err(Failure::Invalid(Invalid::Malformed).into()),
+            _ => Ok(()),
         }
-        let is_malformed = matches!(carried, Carried::Malformed(_));
-        let needed = match self.operation(op) {
-            Operation::List(_) => Some((Capability::Lists, Feature::Lists)),
-            Operation::Stream(_) | Operation::Group(_) => Some((Capability::Streams, Feature::Streams)),
-            Operation::Sorted(_) | Operation::HyperLogLog(_) => Some((Capability::SortedSets, Feature::NewTypes)),
-            Operation::Siblings(_) if is_malformed => Some((Capability::SortedSets, Feature::NewTypes)),
-            Operation::Key(_) | Operation::String(_) | Operation::Counter(_) | Operation::Flag(_) => None,
-            Operation::Set(_) | Operation::Hash(_) | Operation::Siblings(_) => None,
-            Operation::Flush(_) | Operation::Step(_) => None,
-        };
-        if let Some((_, feature)) = needed.filter(|(capability, _)| !capability.is_in(cluster_version)) {
-            return Err(Failure::NotFinalized(feature).into());
-        }
-        if is_malformed { Err(Failure::Invalid(Invalid::Malformed).into()) } else { Ok(()) }
     }
 }
 
@@ -308,7 +293,6 @@ impl GroupOp {
 mod tests {
     use super::*;
     use crate::data::sorted::ScoreRule;
-    use crate::ring::record::RECORD_VERSION;
 
     #[test]
     fn the_encoding_is_part_of_the_protocol() {
@@ -323,24 +307,10 @@ mod tests {
     }
 
     #[test]
-    fn lists_need_cluster_version_7() {
-        let op = ListOp::Length.into_op();
-        assert_eq!(Decoded::new(&op).check(&op, 6), Err(Failure::NotFinalized(Feature::Lists).into()));
-        assert_eq!(Decoded::new(&op).check(&op, 7), Ok(()));
-    }
-
-    #[test]
-    fn streams_need_cluster_version_9() {
-        let op = StreamOp::Length.into_op();
-        assert_eq!(Decoded::new(&op).check(&op, 8), Err(Failure::NotFinalized(Feature::Streams).into()));
-        assert_eq!(Decoded::new(&op).check(&op, 9), Ok(()));
-    }
-
-    #[test]
     fn a_write_that_claims_to_be_a_read_is_malformed() {
         let op = SortedOp::Remove { members: vec!["a".into()] }.into_op();
         let forged = Extended { access: Access::Read, ..Extended::of(&op).expect("an extended operation") }.into_op();
-        assert_eq!(Decoded::new(&op).check(&op, RECORD_VERSION), Ok(()));
-        assert!(Decoded::new(&forged).check(&forged, RECORD_VERSION).is_err());
+        assert_eq!(Decoded::new(&op).check(), Ok(()));
+        assert!(Decoded::new(&forged).check().is_err());
     }
 }

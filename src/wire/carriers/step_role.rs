@@ -1,4 +1,4 @@
-//! Marks a removal that its sender can run in steps, and those steps. Both need cluster version 10.
+//! Marks a removal that its sender can run in steps, and those steps.
 
 use crate::data::extended::{Access, Extended, Tag};
 use crate::data::op::Op;

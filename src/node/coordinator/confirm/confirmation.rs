@@ -33,7 +33,6 @@ use crate::node::coordinator::{Origin, owners};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::read::text;
 use crate::node::types::needs::Handling;
-use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::levels::AskedOperation;
 use crate::wire::message::Ticket;
@@ -128,7 +127,7 @@ fn pair_of(cx: &RequestContext, running: &InFlightRequest, other: NodeId) -> Opt
 }
 
 pub(super) fn may_confirm(cx: &mut RequestContext, partition: Partition) -> Result<bool, StoreError> {
-    if !cx.view.has(Capability::Confirmations) || !cx.view.is_owner(partition, cx.options.me) {
+    if !cx.view.is_owner(partition, cx.options.me) {
         return Ok(false);
     }
     cx.replica.state(cx.overlay, partition)?;

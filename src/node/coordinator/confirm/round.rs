@@ -32,7 +32,6 @@ use crate::node::io::{RequestTicket, ShardOptions};
 use crate::node::probes::{PeerLanes, Probed};
 use crate::node::replica::Replica;
 use crate::node::shortcuts::Shortcut;
-use crate::ring::capability::Capability;
 use crate::ring::view::View;
 use crate::wire::levels::{AskedOperation, LevelBody, Probe, ProbeReply};
 use crate::wire::message::Ticket;
@@ -379,7 +378,7 @@ impl Confirmer {
         quorum: &Quorum,
         patience_us: u64,
     ) -> SmallVec<[NodeId; 4]> {
-        if !cx.view.has(Capability::Rounds) || !cx.replica.shortcuts.allows(Shortcut::Round) {
+        if !cx.replica.shortcuts.allows(Shortcut::Round) {
             return SmallVec::new();
         }
         let answers = |node: &NodeId| {

@@ -28,7 +28,7 @@ use crate::wire::levels::{EarlyReply, LevelBody};
 use crate::wire::message::Ticket;
 
 /// Without an exclusive lease, a voucher is valid for this long, or for a quarter of its request's timeout if that is less.
-/// No client retries that soon, and no node below cluster version 9.
+/// No client retries that soon.
 const YOUNG_US: u64 = 2 * AWAITED_US;
 /// The least time between two remembered dots of a partition.
 const SPACING_US: u64 = 5_000;

@@ -33,16 +33,16 @@ const OVERTAKEN_US: u64 = 5_000;
 /// second attempt would only compete with it for the links.
 const TRANSFERS: u64 = 3;
 const SLOWEST_BYTES_PER_US: u64 = 1;
-/// A request's first lease lasts this much longer for each whole MiB of its payload, because on a link to version 0.3.0 the
-/// renewals of the lease queue behind that payload.
+/// A request's first lease lasts this much longer for each whole MiB of its payload, because the renewals of the lease can
+/// queue behind that payload.
 const MEBIBYTE_US: u64 = 100_000;
 
 /// The rule by which a request leaves its owner.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 enum Rule {
-    /// Below cluster version 9, the request's timer ends the attempt.
+    /// The request has not been routed to another node.
     #[default]
-    Timed,
+    Unrouted,
     /// A read also goes to a second owner when the first is late.
     Hedged,
     /// Any owner may coordinate the write, so it leaves an unresponsive one.
@@ -87,19 +87,9 @@ pub(in crate::node::coordinator) struct Attempt {
 }
 
 impl Attempt {
-    /// Starts an attempt below cluster version 9, which has no leases. The last one may have had another rule,
-    /// because a lost record can lower the version.
-    pub fn begin_timed(&mut self) {
-        *self = Self { rule: Rule::Timed, progress: Progress::Sent, resends: self.resends, ..Self::default() };
-    }
-
     /// Returns true if the request has been routed to another node, under any rule.
     pub fn has_begun(&self) -> bool {
-        !self.is_timed() || self.progress != Progress::Held
-    }
-
-    pub fn is_timed(&self) -> bool {
-        self.rule == Rule::Timed
+        self.rule != Rule::Unrouted
     }
 
     pub fn is_bound(&self) -> bool {
@@ -133,7 +123,7 @@ impl Attempt {
     }
 
     pub fn may_have_run(&self) -> bool {
-        self.is_timed() || matches!(self.progress, Progress::Sent | Progress::Copied)
+        matches!(self.progress, Progress::Sent | Progress::Copied)
     }
 }
 
@@ -257,7 +247,7 @@ impl Forwarder {
         leaves_us.max(least_us).min(running.deadline_us).min(running.lease.ends_us).min(now_us + LEASE_MAX_US)
     }
 
-    /// Acts on the state of the owner that a forwarded request awaits. Only a timed attempt must wait for its timer.
+    /// Acts on the state of the owner that a forwarded request awaits.
     pub(in crate::node::coordinator) fn check_attempt(
         &mut self,
         cx: &mut RequestContext,
@@ -277,7 +267,7 @@ impl Forwarder {
             self.contacts.search(to, partition, cx.peers.owed_since_us(to).unwrap_or(now_us), now_us);
         }
         let reach = match attempt.rule {
-            Rule::Timed => Reach::Lost,
+            Rule::Unrouted => Reach::Lost,
             Rule::Hedged | Rule::Free if !cx.hears(to) || now_us >= attempt.until_us => Reach::Lost,
             Rule::Hedged | Rule::Free => Reach::Through(to),
             Rule::Ordered => {

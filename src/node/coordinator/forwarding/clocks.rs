@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Forwarder, Way, has_leases};
+use super::{Forwarder, Way};
 use crate::data::clock::Now;
 use crate::data::id::{NodeId, Partition};
 use crate::node::coordinator::context::RequestContext;
@@ -78,7 +78,8 @@ impl Forwarder {
         self.clocks.0.retain(|node, _| view.is_up(*node));
         self.contacts.forget_unreachable(view);
         let address = cx.replica.share.partitions(view.layout.partitions).next();
-        let Some(address) = address.filter(|_| has_leases(cx)) else { return };
+        // A node that has no cluster record yet would drop the answers.
+        let Some(address) = address.filter(|_| view.is_founded()) else { return };
         for node in view.up_members().map(|member| member.id) {
             let is_due = self.clocks.0.get(&node).is_none_or(|reading| asked_us >= reading.answered_us + REFRESH_US);
             if is_due && node != cx.options.me {

@@ -178,13 +178,9 @@ impl Forwarder {
         }
         let mut replies = Vec::new();
         for send in &out.sends {
-            let (ticket, response, proof) = match (send.message.body(), send.message.level()) {
-                (Some(Body::ForwardReply { ticket, response }), _) => (*ticket, response, None),
-                (_, Some(LevelBody::ForwardReply { ticket, response, proof })) => (*ticket, response, Some(proof)),
-                _ => continue,
-            };
+            let Some(&Body::ForwardReply { ticket, ref response, ref proof }) = send.message.body() else { continue };
             if let Some((way, _)) = self.copies.relays.remove(&(send.to, ticket)) {
-                let reply = ForwardingBody::Reply { ticket, response: response.clone(), proof: proof.cloned() };
+                let reply = ForwardingBody::Reply { ticket, response: response.clone(), proof: proof.clone() };
                 replies.push((way, reply));
             }
         }
@@ -197,7 +193,6 @@ impl Forwarder {
 mod tests {
     use super::super::lease::Lease;
     use super::*;
-    use crate::node::coordinator::forwarding::expiry;
 
     #[test]
     fn no_two_lanes_forward_under_one_ticket() {
@@ -209,7 +204,7 @@ mod tests {
                 // All lanes count from the same number, and their sequence numbers wrap around.
                 for own in ((1 << 32) - 100..(1 << 32) + 100).map(|count| Ticket::from(lane) << 48 | count) {
                     let sequence = sequence_of(&options, own);
-                    let is_new = tickets.insert(lease.ticket(sequence)) && tickets.insert(expiry::ticket(sequence, 7));
+                    let is_new = tickets.insert(lease.ticket(sequence));
                     assert!(is_new, "lane {lane} of {lanes}, ticket {own}");
                 }
             }

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tickets_of_older_cluster_versions_have_no_lease() {
+    fn the_ticket_of_a_lane_has_no_lease() {
         assert!(!is_leased(u64::MAX) && !is_leased((255 << 48) | 12_345));
     }
 }

@@ -5,7 +5,6 @@
 //! | `route` | sender | chooses the coordinator |
 //! | `send` | sender | forwards a request, takes the reply, and tries the next node after a refusal |
 //! | `units` | sender | keeps a transaction or script at the node that has its lock |
-//! | `expiry` | sender | limits an attempt below cluster version 9, which has no leases |
 //! | `attempt` | sender | sends a request, renews its lease, and decides when to leave the owner |
 //! | `clocks` | sender | reads the peers' clocks, on which it states the leases |
 //! | `reach` | sender | looks for a relay to a silent first owner, and decides on the takeover |
@@ -21,7 +20,6 @@ pub(super) mod client;
 mod clocks;
 pub(super) mod copies;
 mod detours;
-pub(super) mod expiry;
 pub(super) mod inquiry;
 pub(super) mod lease;
 mod reach;
@@ -38,7 +36,6 @@ use super::next::{Next, Step};
 use crate::data::id::{NodeId, Partition};
 use crate::node::effects::Effects;
 use crate::node::io::Traffic;
-use crate::ring::capability::Capability;
 use crate::wire::forwarding::{Forwarding, ForwardingBody, Leg};
 use crate::wire::levels::{LevelBody, LevelMessage};
 
@@ -54,11 +51,6 @@ pub(crate) struct Forwarder {
     successions: succession::Successions,
     /// The time of each owner's latest reply to a unit. Other messages do not show that the owner receives any.
     unit_replied_us: BTreeMap<NodeId, u64>,
-}
-
-#[inline]
-pub(super) fn has_leases(cx: &RequestContext) -> bool {
-    cx.view.has(Capability::Leases)
 }
 
 /// The way to a peer's shard. `hop` is the peer itself or a relay.

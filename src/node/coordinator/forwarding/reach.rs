@@ -6,8 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::detours::Detours;
-use super::route::UNRESPONSIVE_US;
-use super::{CHECK_US, Forwarder, Way, has_leases};
+use super::{CHECK_US, Forwarder, Way};
 use crate::data::id::{NodeId, Partition};
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
@@ -95,10 +94,7 @@ impl Forwarder {
 
     /// Returns true if the requests that need one coordinator per key skip the owner `node`.
     pub(in crate::node::coordinator) fn is_replaced(&self, cx: &RequestContext, node: NodeId) -> bool {
-        match has_leases(cx) {
-            true => self.reach(cx, node) == Reach::Lost,
-            false => !cx.view.is_up(node) || cx.peers.is_silent_for(node, cx.now.mono_us, UNRESPONSIVE_US),
-        }
+        self.reach(cx, node) == Reach::Lost
     }
 
     /// Returns the node through which a write that waits for no search reaches the owner `node`, if there is one.
@@ -112,7 +108,7 @@ impl Forwarder {
     /// Starts the search for an unresponsive peer, so that a later command finds its result ready.
     pub(in crate::node::coordinator) fn search_ahead(&mut self, cx: &RequestContext, node: NodeId) {
         let mut partitions = cx.replica.share.partitions(cx.view.layout.partitions);
-        if has_leases(cx)
+        if cx.view.is_founded()
             && cx.view.is_up(node)
             && let Some(since_us) = cx.peers.silent_since_us(node)
             && let Some(address) = partitions.find(|partition| cx.view.is_owner(*partition, node))
@@ -124,7 +120,7 @@ impl Forwarder {
     /// Shortens the search for a peer whose port is closed. A firewall on one link reports the same, so the relays are still asked.
     pub(crate) fn note_closed_port(&mut self, cx: &RequestContext, node: NodeId) {
         let address = cx.replica.share.partitions(cx.view.layout.partitions).next();
-        let Some(address) = address.filter(|_| has_leases(cx) && cx.view.is_up(node)) else { return };
+        let Some(address) = address.filter(|_| cx.view.is_founded() && cx.view.is_up(node)) else { return };
         self.contacts.search(node, address, cx.now.mono_us, cx.now.mono_us);
         if let Some(search) = self.contacts.searches.get_mut(&node) {
             search.is_closed = !matches!(search.reach, Reach::Through(_));

@@ -2,7 +2,7 @@
 //!
 //! [`Case::target`] is the rule. [`Forwarder::route`] describes a request to it, and picks a reachable node of the kind that it names.
 
-use super::{Forwarder, has_leases};
+use super::Forwarder;
 use crate::data::consistency::Level;
 use crate::data::id::{NodeId, Partition, mix64};
 use crate::data::op::Request;
@@ -88,17 +88,9 @@ impl Case {
         let avoids_replay = cx.replica.is_replaying(running.partition)
             && running.unit.action.is_none()
             && !running.prefers_first_owner(cx);
-        let affinity = match running.affinity(cx) {
-            Affinity::None
-                if role == Role::OtherOwner && !avoids_replay && needs_order_without_leases(cx, running)? =>
-            {
-                Affinity::Required
-            }
-            affinity => affinity,
-        };
         Ok(Self {
             role,
-            affinity,
+            affinity: running.affinity(cx),
             avoids_replay,
             reads_one_replica: reads_one_replica(running),
             removes_from_one_replica: removes_what_one_owner_has(running),
@@ -264,20 +256,6 @@ pub(in crate::node::coordinator) fn reads_one_replica(running: &InFlightRequest)
         && running.request.consistency.read == Level::Count(1)
         && running.bounded.is_none()
         && running.unit.action.is_none()
-}
-
-/// Returns true if an addition needs the first owner although the cluster version is too old to order all majority writes.
-///
-/// That holds if this owner stores a TTL for the key, because only one client may start the key anew after its expiry.
-/// `LocalQuorum` must not wait for another zone.
-fn needs_order_without_leases(cx: &mut RequestContext, running: &InFlightRequest) -> Result<bool, StoreError> {
-    let Request { key, consistency, .. } = &running.request;
-    Ok(!has_leases(cx)
-        && running.needs.is_relocatable()
-        && !running.needs.replaces()
-        && consistency.write != Level::LocalQuorum
-        && cx.replica.state(cx.overlay, running.partition)?.ends
-        && cx.replica.mask(cx.overlay, key)?.has_any(&[Component::Deadline]))
 }
 
 #[cfg(test)]

@@ -1,9 +1,8 @@
 //! Forwards a request to an owner of its key, and to the next owner if that one does not reply.
 
-use super::copies::sequence_of;
+use super::Forwarder;
 use super::inquiry::{Inquiry, pass_inquiry};
 use super::route::is_outsider;
-use super::{Forwarder, expiry, has_leases};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::id::NodeId;
 use crate::data::op::{Outcome, Request, RequestError, Response};
@@ -19,12 +18,11 @@ use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::node::coordinator::retry::attempts::Earlier;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Traffic;
-use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::bundle::{Decline, Turn};
 use crate::wire::carriers::signal::Signal;
-use crate::wire::forward::{Extra, Forward};
-use crate::wire::message::Ticket;
+use crate::wire::forward::Extra;
+use crate::wire::message::{Body, PeerMessage, Ticket};
 use crate::wire::unit::{Action, LockId};
 
 impl InFlightRequest {
@@ -68,19 +66,7 @@ impl Forwarder {
         to: NodeId,
         tried: NodeSet,
     ) -> Step {
-        let ticket = if has_leases(cx) {
-            self.begin_attempt(cx, &mut running, to)?
-        } else {
-            running.attempt.begin_timed();
-            let wait_us = expiry::wait_us(&running, running.deadline_us.saturating_sub(cx.now.mono_us));
-            // A client grants leases as soon as this node is upgraded, and may write a newer value after one has ended.
-            let valid_us = wait_us.min(running.lease.ends_us.saturating_sub(cx.now.mono_us));
-            let ticket = expiry::ticket(sequence_of(cx.options, cx.ticket()), cx.now.wall_ms + valid_us / 1_000);
-            send_forward(cx, &running, to, ticket)?;
-            cx.stats.add("forwards_total", 1);
-            running.wake_us = cx.now.mono_us + wait_us;
-            ticket
-        };
+        let ticket = self.begin_attempt(cx, &mut running, to)?;
         running.asked_us = cx.now.mono_us;
         running.wake_us = running.wake_us.min(running.deadline_us);
         running.stage = Stage::Forwarded { to, tried };
@@ -206,17 +192,18 @@ pub(in crate::node::coordinator) fn send_forward(
 ) -> Result<(), StoreError> {
     let request = running.for_owner(cx);
     let extra = match &running.bounded {
-        Some(bounded) => Extra::Bounds(bounded.bounds.clone()),
-        None if running.ask_zone_to_vouch(cx, to, ticket)? => Extra::None,
-        None => running.voucher(cx)?.map_or(Extra::None, Extra::Voucher),
+        Some(bounded) => Some(Extra::Bounds(bounded.bounds.clone())),
+        None if running.ask_zone_to_vouch(cx, to, ticket)? => None,
+        None => running.voucher(cx)?.map(|seen| Extra::Voucher { epoch: cx.view.epoch(), seen }),
     };
-    cx.out.send(to, Traffic::Foreground, Forward { ticket, request, extra }.into_message(running.partition));
+    let body = Body::Forward { ticket, request, extra: extra.map(Box::new) };
+    cx.out.send(to, Traffic::Foreground, PeerMessage { partition: running.partition, body });
     Ok(())
 }
 
 /// Returns true if the request has time for an unanswered attempt at a node like `owner`, and for one more.
 fn has_time_for_two(cx: &RequestContext, running: &InFlightRequest, owner: NodeId) -> bool {
-    running.remaining_us(cx) >= 2 * if has_leases(cx) { cx.peers.patience_us(owner) } else { expiry::RETRY_US }
+    running.remaining_us(cx) >= 2 * cx.peers.patience_us(owner)
 }
 
 /// Removes and returns the request that awaits `owner` under this ticket.
@@ -233,7 +220,7 @@ impl InFlightRequest {
     /// Returns the request in the form in which it is forwarded now.
     pub(in crate::node::coordinator) fn for_owner(&self, cx: &RequestContext) -> Request {
         let mut request = self.request.clone();
-        if self.earlier == Earlier::Unanswered && cx.view.has(Capability::UnknownAttempts) {
+        if self.earlier == Earlier::Unanswered {
             request.repeat_after_unknown();
         }
         request.timeout_us = self.deadline_us.saturating_sub(cx.now.mono_us);

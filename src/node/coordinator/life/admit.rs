@@ -15,7 +15,6 @@ use crate::node::coordinator::errors::not_in_layout;
 use crate::node::coordinator::forwarding::attempt::attempt_us;
 use crate::node::coordinator::forwarding::client::{releases_client, responsive_minority};
 use crate::node::coordinator::forwarding::lease::{Lease, is_leased, is_void};
-use crate::node::coordinator::forwarding::{expiry, has_leases};
 use crate::node::coordinator::lower_level::{LowerLevel, offer_lower_level};
 use crate::node::coordinator::next::{Next, Step, pass};
 use crate::node::coordinator::node_set::NodeSet;
@@ -149,12 +148,11 @@ impl Lifecycle {
         let lease = self.forwarder.first_lease(cx, origin, partition);
         let minority = if lease.is_from_client(origin) { responsive_minority(cx, partition) } else { None };
         let remaining_us = match origin {
-            Origin::Peer { node, ticket } => expiry::remaining_us(ticket, cx.now.wall_ms).or_else(|| {
-                // The request should leave its sender time for another owner, unless it can go to no other.
-                let may_leave = has_leases(cx) && action.as_deref().and_then(Action::lock_id).is_none();
+            // The request should leave its sender time for another owner, unless it can go to no other.
+            Origin::Peer { node, ticket } if action.as_deref().and_then(Action::lock_id).is_none() => {
                 let leased_us = if is_leased(ticket) { lease.ends_us.saturating_sub(cx.now.mono_us) } else { 0 };
-                may_leave.then(|| attempt_us(cx, node, request.timeout_us).max(leased_us))
-            }),
+                Some(attempt_us(cx, node, request.timeout_us).max(leased_us))
+            }
             _ => None,
         };
         let needs = decoded.operation(&request.op).needs();
@@ -249,10 +247,6 @@ impl Lifecycle {
         if !running.is_forwarded()
             && let Some(to) = self.forwarder.route(cx, &running, &NodeSet::default())?
         {
-            // An older cluster version cannot bind the owner to the client's lease.
-            if lease.is_from_client(origin) && !has_leases(cx) {
-                return Ok(Next::Finish(running, Err(RequestError::lease_ended())));
-            }
             return self.forwarder.forward_first(cx, running, to);
         }
         Ok(Next::Begin(pass!(self.confirmer.pass_zone_vouchers(cx, running))))
@@ -265,14 +259,15 @@ impl Lifecycle {
         decoded: &Decoded,
     ) -> Result<(), RequestError> {
         let options = cx.options;
-        if !cx.view.takes_requests(options.me) {
+        // A peer can forward a request to an emptied node, which would count the replicas of a guessed layout.
+        if !cx.view.takes_requests(options.me) || !cx.view.is_founded() {
             return Err(not_in_layout(cx.view, options.me));
         }
         let size = request.key.bytes.len() as u64;
         if size > options.key_size_max {
             return Err(RequestError::KeyTooLarge { size, limit: options.key_size_max });
         }
-        decoded.check(&request.op, cx.view.version())?;
+        decoded.check()?;
         decoded.operation(&request.op).check(options)?;
         request.consistency.check_zones(cx.view.zone_names().len()).map_err(RequestError::BadConsistency)?;
         request.consistency.check(cx.view.layout.replicas).map_err(RequestError::BadConsistency)?;

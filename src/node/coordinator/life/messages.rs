@@ -16,13 +16,12 @@ use crate::node::coordinator::read::gather::take_reading;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::node::coordinator::retry::counter_dedup::take_dots;
 use crate::node::coordinator::retry::first_reply::continue_recall;
-use crate::node::coordinator::retry::released;
 use crate::node::coordinator::write::light_write::take_light_ack;
 use crate::node::coordinator::write::replicate::take_ack;
 use crate::storage::StoreError;
 use crate::wire::forward::{Extra, Forward};
 use crate::wire::forwarding::{Forwarding, ForwardingBody};
-use crate::wire::levels::{EarlyReply, ProbeReply, ReleasedReply};
+use crate::wire::levels::{EarlyReply, ProbeReply};
 use crate::wire::message::{Kept, Reading, Refusal, Ticket};
 
 type Handled = Result<(), StoreError>;
@@ -51,10 +50,10 @@ impl Lifecycle {
         forward: Forward,
         undecided: Option<u64>,
     ) -> Handled {
-        let attachment = match forward.extra {
-            Extra::None => Attachment::None,
-            Extra::Bounds(bounds) => Attachment::Bounds(bounds),
-            Extra::Voucher(seen) => Attachment::Voucher(seen),
+        let attachment = match forward.extra.map(|extra| *extra) {
+            Some(Extra::Bounds(bounds)) => Attachment::Bounds(bounds),
+            Some(Extra::Voucher { epoch, seen }) if epoch == cx.view.epoch() => Attachment::Voucher(seen),
+            Some(Extra::Voucher { .. }) | None => Attachment::None,
         };
         self.start(cx, Origin::Peer { node: from, ticket: forward.ticket }, forward.request, attachment, undecided)
     }
@@ -105,27 +104,6 @@ impl Lifecycle {
             }
             stage => Ok(running.wait_in(stage, ticket)),
         })
-    }
-
-    pub(crate) fn take_released_reply(
-        &mut self,
-        cx: &mut RequestContext,
-        from: NodeId,
-        partition: Partition,
-        message: ReleasedReply,
-    ) -> Handled {
-        match message {
-            ReleasedReply::Keep { op_id, copy } => cx.replica.recent.replies.insert(op_id, copy, cx.now.mono_us),
-            ReleasedReply::Ask { ticket, op_id } => released::answer(cx, (from, partition, ticket), op_id)?,
-            ReleasedReply::Found { ticket, copy } => self.resume(cx, ticket, |_, cx, running, stage| match stage {
-                Stage::Recalling(mut recall) => {
-                    recall.hear_copy(from, copy);
-                    continue_recall(cx, ticket, running, recall)
-                }
-                stage => Ok(running.wait_in(stage, ticket)),
-            })?,
-        }
-        Ok(())
     }
 
     /// Handles the reply to a forwarded request. It has a proof if the request has bounds, unless the owner is failing.

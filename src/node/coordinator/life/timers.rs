@@ -196,10 +196,6 @@ fn continue_without(cx: &mut RequestContext, ticket: Ticket, mut running: Box<In
             recall.hear(node, None);
             return continue_recall(cx, ticket, running, recall);
         }
-        // Below cluster version 9, the owner may apply a write or grant a lock until the timer fires.
-        stage @ Stage::Forwarded { .. } => {
-            (!running.attempt.is_timed() || running.needs.is_read() && running.unit.action.is_none(), stage)
-        }
         stage => (true, stage),
     };
     if wakes {

@@ -7,7 +7,6 @@ use crate::data::mutation::Effect;
 use crate::data::row::Row;
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::request::InFlightRequest;
-use crate::ring::capability::Capability;
 use crate::wire::message::Ticket;
 
 /// The most fallback nodes that a `DEL` reads. Only a cluster for which `doctor` recommends circles has more.
@@ -38,7 +37,6 @@ pub(super) fn seek_missed_string(
     if has_free_tombstone
         || !can_read_circle
         || !running.request.fresh
-        || !view.has(Capability::BlindDeletions)
         || running.request.consistency.read == Level::LocalQuorum
         || running.is_weak_deletion(cx, reads.quorum.needed().into())
     {

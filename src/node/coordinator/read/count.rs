@@ -13,16 +13,8 @@ use crate::node::coordinator::quorum::Quorum;
 use crate::node::coordinator::request::InFlightRequest;
 use crate::node::replica::cache::counts::Counted;
 use crate::node::types::needs::OwnRows;
-use crate::ring::capability::Capability;
 use crate::ring::view::View;
 use crate::storage::StoreError;
-
-/// Returns true if the replica of `me` can suffice for a count, because a confirmation is possible or the level needs no
-/// other owner. Any other count reads the rows, even if the key has a cached count.
-pub(crate) fn may_count_locally(view: &View, me: NodeId, partition: Partition, consistency: &Consistency) -> bool {
-    let needs_one = || Quorum::read(consistency, owners(view, partition), view.zone_of(me)).needed() == 1;
-    view.is_owner(partition, me) && (view.has(Capability::Confirmations) || needs_one())
-}
 
 /// Answers a count for which the local replica suffices. Returns the request if it must read the rows instead.
 pub(super) fn count_locally(cx: &mut RequestContext, mut running: Box<InFlightRequest>) -> Result<Gate, StoreError> {

@@ -32,7 +32,6 @@ use crate::node::replica::read;
 use crate::node::session::Demand;
 use crate::node::types::facts::Reach;
 use crate::node::types::needs::{Handling, Needs};
-use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::carriers;
 use crate::wire::levels::LevelBody;
@@ -344,9 +343,6 @@ pub(in crate::node::coordinator) fn send_read(
     // forwarding node has had the write applied elsewhere, and a removal would then see entries that must stay.
     let op_id = running.request.op_id.filter(|_| !running.needs.is_read());
     let body = Body::Read { ticket, key: running.request.key.clone(), scope: reads.scope.clone(), digest, op_id };
-    if running.needs_majority_writes() && !cx.view.has(Capability::DecidedReads) {
-        return cx.out.send_level(to, running.partition, LevelBody::DecidedRead(Box::new(body)));
-    }
     cx.send(to, running.partition, body);
 }
 
@@ -657,8 +653,7 @@ fn read_locally(
         cx.replica.objects.count_hit();
     }
     let (omit, wall_ms) = abridged::abridgement(cx, running);
-    let may_abridge = alone && !running.skips_digests
-        || matches!(reads.reread, Reread::NotSent) && cx.view.has(Capability::AbridgedReads);
+    let may_abridge = alone && !running.skips_digests || matches!(reads.reread, Reread::NotSent);
     let is_abridged = may_abridge && plain.is_none() && cx.replica.is_cluttered(key);
     let rows = if plain.is_some() {
         Vec::new()

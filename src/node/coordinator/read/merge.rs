@@ -12,9 +12,6 @@ use crate::data::row;
 use crate::data::row::Row;
 use crate::wire::message::{GLANCE, RepairRow, Scope};
 
-#[doc(hidden)]
-pub use ReplicaRows as Held;
-
 /// One owner's reply to a read: its rows in the requested scope, and its causal context for the partition.
 #[derive(Clone, Debug)]
 pub struct ReplicaRows {

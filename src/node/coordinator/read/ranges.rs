@@ -16,7 +16,6 @@ use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::unit::lock::Part;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::types::walk::{Progress, WalkLimits};
-use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::carriers::step_role::StepRole;
 use crate::wire::message::{PAGE_BYTES, STEP_ROWS, Scope};
@@ -44,7 +43,7 @@ impl InFlightRequest {
     /// A repeated write has no budget. Its first attempt may still run, and would not recognize the steps as its retry.
     pub(super) fn removal_budget(&self, cx: &RequestContext) -> Option<usize> {
         let may_split = self.decoded.step_role() == Some(StepRole::Whole) && self.request.fresh
-            || self.unit.part == Part::Tried && !self.needs.is_read() && cx.view.has(Capability::SteppedRemovals);
+            || self.unit.part == Part::Tried && !self.needs.is_read();
         let applies = may_split
             && cx.replica.incarnation != Incarnation::SERIAL
             && cx.options.planted != InjectedBug::RemovalsUnsplit;

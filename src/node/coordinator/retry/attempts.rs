@@ -19,7 +19,6 @@ use crate::node::coordinator::request::InFlightRequest;
 use crate::node::coordinator::store::spread;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
-use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 
 /// Every read of a key examines the markers whose operations may still be attempted. A node does not repeat a write to a key
@@ -60,7 +59,7 @@ impl Marker {
     /// generation on some owners if this node has `promised` a watermark since the operation began, and it must not restart then.
     pub fn generation(self, cx: &RequestContext, request: &Request, promised: Hlc) -> Option<Generation> {
         let is_recent = request.op_id.is_some_and(|op_id| op_id.wall_ms().min(cx.now.wall_ms) > promised.wall_ms());
-        (is_recent && cx.view.has(Capability::EntryTags)).then(|| self.operation.generation())
+        is_recent.then(|| self.operation.generation())
     }
 
     /// Hides the other attempts' entries from the plan. Read repair may have brought them without their operation ID, and
@@ -82,15 +81,13 @@ impl InFlightRequest {
     fn supersedable(&self, cx: &RequestContext) -> Option<OpId> {
         let is_only_attempt =
             self.is_sole() && self.request.fresh && !self.request.remember && self.unit.action.is_none();
-        let may_have_marker = !is_only_attempt
-            && cx.view.has(Capability::Provenance)
-            && cx.options.planted != InjectedBug::AttemptsAllKept;
+        let may_have_marker = !is_only_attempt && cx.options.planted != InjectedBug::AttemptsAllKept;
         self.request.op_id.filter(|_| may_have_marker && self.operation().rerun() == Rerun::Supersedes)
     }
 
     /// Returns the provenance of the entries that the write adds now.
     pub(in crate::node::coordinator) fn provenance(&self, cx: &RequestContext) -> Option<Provenance> {
-        let is_recorded = cx.view.has(Capability::Provenance) && cx.replica.incarnation != Incarnation::SERIAL;
+        let is_recorded = cx.replica.incarnation != Incarnation::SERIAL;
         let written_ms = if cx.options.planted == InjectedBug::ExpiryTakesLaterWrites { 0 } else { cx.now.wall_ms };
         is_recorded.then(|| Provenance { written_ms, operation: self.supersedable(cx).map(OperationTag::of) })
     }

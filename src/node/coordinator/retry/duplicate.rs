@@ -5,7 +5,6 @@ use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 
 use super::attempts::mark_found_attempt;
-use super::first_reply::unexpected_reply;
 use crate::data::clock::Hlc;
 use crate::data::consistency::Ack;
 use crate::data::id::{Dot, Incarnation, NodeId, OpId};
@@ -358,10 +357,8 @@ pub(in crate::node::coordinator) fn replicate_duplicate(
             // The first reply takes the place of this one.
             Reply::Bool(true)
         }
-        (None, told) => match unexpected_reply(cx, &running)?.or(told) {
-            Some(reply) => reply,
-            None => return Ok(Next::Finish(running, Err(RequestError::reply_lost()))),
-        },
+        (None, Some(reply)) => reply,
+        (None, None) => return Ok(Next::Finish(running, Err(RequestError::reply_lost()))),
     };
     // The write keeps its original timestamp, so that it stays earlier than the writes that followed it.
     Ok(Next::Replicate(running, payload, reply, Corrections::forbidden()))

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::attempts::Earlier;
-use super::released;
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::id::{Incarnation, NodeId, OpId, Partition};
 use crate::data::mutation::Delta;
@@ -23,12 +22,10 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::replies::{NewestReply, ReplyRow, StoredReply, expiring_string, until_ms};
 use crate::node::shortcuts::Shortcut;
 use crate::node::types::needs::Handling;
-use crate::ring::capability::Capability;
 use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::carriers::first_reply::CARRIED_BYTES_MAX;
 use crate::wire::carriers::signal::Signal;
-use crate::wire::levels::{LevelBody, ReleasedReply};
 use crate::wire::message::{Body, Role, Rows, Scope, Ticket};
 
 /// The form in which the replicas keep the reply to a write.
@@ -36,7 +33,7 @@ use crate::wire::message::{Body, Role, Rows, Scope, Ticket};
 pub(in crate::node::coordinator) enum Keeping {
     /// The reply has a fingerprint of its write, because a client may use its ID again.
     Checked,
-    /// The string of a first attempt that preceded `upgrade finalize`. It is only read.
+    /// The string of a first attempt that a cluster of version 7 has stored. It is only read.
     OfVersion7,
     /// A node has chosen the ID for this write alone.
     Plain,
@@ -57,8 +54,6 @@ impl Keeping {
 pub(in crate::node::coordinator) enum FirstReply {
     /// The request is the first attempt that took effect, and this delta stores its reply.
     Stored(Arc<Delta>),
-    /// The request is the first attempt that took effect, and this message carries its reply below cluster version 10.
-    Sent(Box<ReleasedReply>),
     /// The request is a duplicate. It looks the reply up once it has replicated the first attempt's effect.
     Wanted(Box<Recall>),
     /// The request is a duplicate that has found the reply, and this delta stores it as a string.
@@ -92,12 +87,6 @@ pub(in crate::node::coordinator) struct Recall {
 }
 
 impl Recall {
-    /// Records the copy of the reply that the node `from` has sent, if it has one.
-    pub fn hear_copy(&mut self, from: NodeId, copy: Option<(Stamp, Bytes)>) {
-        self.awaited.remove(from);
-        self.found.add(copy);
-    }
-
     /// Records the answer of the node `from` to a read of the reply's row. `rows` is `None` if the node has failed.
     pub fn hear(&mut self, from: NodeId, rows: Option<Rows>) {
         self.awaited.remove(from);
@@ -115,19 +104,18 @@ impl InFlightRequest {
     pub(in crate::node::coordinator) fn reply_keeping(&self, cx: &RequestContext) -> Option<Keeping> {
         let request = &self.request;
         let is_only_attempt = self.is_sole() && request.fresh;
-        let (keeping, needed) = if self.has_one_possible_reply() {
+        let keeping = if self.has_one_possible_reply() {
             // Only a row shows that a client has used the ID before, for another write.
-            (request.remember && !request.fresh).then_some((Keeping::Checked, Capability::ExactReplies))?
+            (request.remember && !request.fresh).then_some(Keeping::Checked)?
         } else if request.remember
             || self.needs.handling == Handling::HandsOut && self.lock_id().is_none() && !is_only_attempt
         {
-            (Keeping::Checked, Capability::StoredReplies)
+            Keeping::Checked
         } else {
             // The node that drives a transaction may repeat one of its commands.
-            (!is_only_attempt || self.lock_id().is_some()).then_some((Keeping::Plain, Capability::ExactReplies))?
+            (!is_only_attempt || self.lock_id().is_some()).then_some(Keeping::Plain)?
         };
-        let is_kept = cx.view.has(needed)
-            && !self.unit.is_sent_once
+        let is_kept = !self.unit.is_sent_once
             && request.op_id.is_some()
             && cx.replica.incarnation != Incarnation::SERIAL
             && cx.options.planted != InjectedBug::RepliesNotStored;
@@ -202,7 +190,7 @@ pub(in crate::node::coordinator) fn keep_first_reply(
     // The recovery of a pop repeats it after an unknown outcome, and then reads the string.
     let may_be_recovery = is_stored_pop && running.earlier == Earlier::Unanswered;
     if let Some(FirstReply::Wanted(recall)) = &mut running.first_reply {
-        recall.recovered = (may_be_recovery && cx.view.has(Capability::PopRecovery)).then(|| payload.clone());
+        recall.recovered = may_be_recovery.then(|| payload.clone());
         // The duplicate may have found the first attempt only as a hint.
         if let Payload::Delta(hint) = payload
             && (hint.remember || keeping == Keeping::Plain)
@@ -220,14 +208,12 @@ pub(in crate::node::coordinator) fn keep_first_reply(
     // For a write without effect, a fallback node gets a hint that is rebuilt from the rows and has no operation ID.
     let is_delta = matches!(payload, Payload::Delta(_));
     let has_record = match keeping {
-        Keeping::Plain if released::needs_messages(view) => released::can_carry(payload),
         // The string of an earlier round would outrank the record.
         Keeping::Plain => running.first_reply.is_none() && (owner || is_delta),
         _ => owner && is_delta && is_stored_pop && !may_be_recovery,
     };
     if has_record
         && value.len() <= CARRIED_BYTES_MAX
-        && view.has(Capability::CarriedReplies)
         && cx.replica.shortcuts.allows(Shortcut::CarriedReply)
         && let Some(delta) = delta_with_id(payload)
     {
@@ -236,17 +222,12 @@ pub(in crate::node::coordinator) fn keep_first_reply(
         delta.carry_reply((stamp, value));
         return cx.replica.keep_carried_reply(cx.overlay, now, running.partition, delta);
     }
-    running.first_reply = if keeping == Keeping::Plain && released::needs_messages(view) {
-        request.op_id.map(|op_id| FirstReply::Sent(released::keep(cx, op_id, (stamp, value))))
-    } else {
-        let Some(row) = checked.or_else(|| keeping.row(request, view)) else { return Ok(()) };
-        let delta = reply_delta(cx, running, &row.key, value)?;
-        if !store_locally(cx, running, &delta, owner)? {
-            return Ok(());
-        }
-        Some(FirstReply::Stored(Arc::new(delta)))
-    };
-    send_reply_to_holders(cx, running);
+    let Some(row) = checked.or_else(|| keeping.row(request, view)) else { return Ok(()) };
+    let delta = reply_delta(cx, running, &row.key, value)?;
+    if store_locally(cx, running, &delta, owner)? {
+        running.first_reply = Some(FirstReply::Stored(Arc::new(delta)));
+        send_reply_to_holders(cx, running);
+    }
     Ok(())
 }
 
@@ -268,9 +249,6 @@ pub(in crate::node::coordinator) fn send_first_reply(
         Some(FirstReply::Stored(delta) | FirstReply::Restored(delta)) => {
             let body = Body::Replicate { ticket: cx.ticket(), delta: delta.clone(), role, sync: false };
             cx.send(to, running.partition, body);
-        }
-        Some(FirstReply::Sent(message)) => {
-            cx.out.send_level(to, running.partition, LevelBody::ReleasedReply((**message).clone()))
         }
         Some(FirstReply::Wanted(_)) | None => {}
     }
@@ -299,16 +277,7 @@ pub(in crate::node::coordinator) fn recall_reply(
     recall.fingerprint = row.fingerprint;
     add_local_copies(cx, partition, &row.key, op_id, &mut recall.found)?;
     for node in recall.awaited.iter() {
-        match op_id.filter(|_| recall.keeping == Keeping::Plain && released::needs_messages(cx.view)) {
-            Some(op_id) => {
-                cx.out.send_level(node, partition, LevelBody::ReleasedReply(ReleasedReply::Ask { ticket, op_id }))
-            }
-            None => cx.send(
-                node,
-                partition,
-                Body::Read { ticket, key: row.key.clone(), scope: Scope::Text, digest: None, op_id },
-            ),
-        }
+        cx.send(node, partition, Body::Read { ticket, key: row.key.clone(), scope: Scope::Text, digest: None, op_id });
     }
     running.asked_us = cx.now.mono_us;
     running.wake_us = cx.now.mono_us + running.remaining_us(cx) / 2;
@@ -340,7 +309,7 @@ fn next_round(cx: &RequestContext, running: &InFlightRequest, recall: &Recall) -
 }
 
 /// Adds the copies of a reply that this node has in the string `key`, and in the record of `op_id`.
-pub(in crate::node::coordinator) fn add_local_copies(
+fn add_local_copies(
     cx: &mut RequestContext,
     partition: Partition,
     key: &Key,
@@ -355,27 +324,6 @@ pub(in crate::node::coordinator) fn add_local_copies(
         found.add_rows(&cx.replica.read(cx.overlay, key, &Scope::Text)?);
     }
     Ok(())
-}
-
-/// Returns the first reply if this node holds it, although its own cluster version keeps none. For example, a node that has
-/// lost its disk receives writes before it learns that the cluster is finalized.
-pub(super) fn unexpected_reply(
-    cx: &mut RequestContext,
-    running: &InFlightRequest,
-) -> Result<Option<Reply>, StoreError> {
-    let request = &running.request;
-    if cx.view.has(Capability::ExactReplies) || cx.replica.incarnation == Incarnation::SERIAL {
-        return Ok(None);
-    }
-    let mut first = None;
-    let rows = [Keeping::Plain.row(request, cx.view), ReplyRow::of_version_8(request, None, cx.view)];
-    let rows = rows.map(|row| (row, request.op_id)).into_iter().chain([(ReplyRow::of_version_7(request), None)]);
-    for (row, op_id) in rows {
-        let (Some(ReplyRow { key, fingerprint }), mut found) = (row, NewestReply::default()) else { continue };
-        add_local_copies(cx, running.partition, &key, op_id, &mut found)?;
-        first = first.or(found.decode(fingerprint));
-    }
-    Ok(first.and_then(|first| first.result.ok()))
 }
 
 /// Ends the search, unless a node whose answer matters has yet to give it.

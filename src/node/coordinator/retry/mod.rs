@@ -11,7 +11,6 @@ pub(super) mod counter_dedup;
 pub(super) mod duplicate;
 pub(super) mod first_reply;
 pub(super) mod irreversible;
-pub(super) mod released;
 pub(super) mod unseen_attempts;
 
 mod unseen_pops;

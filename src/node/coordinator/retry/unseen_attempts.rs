@@ -22,7 +22,6 @@ use crate::node::coordinator::request::InFlightRequest;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::gc::agreed;
 use crate::node::types::needs::Handling;
-use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 
 /// The allowance for the nodes' clocks, and for the time that a peer needs to notice the same split.
@@ -94,7 +93,6 @@ impl Retries {
         // A write that replaces an entry gets no marker, because a repair could deliver the marker without the new entry.
         let applies = !self.splits.0.is_empty()
             && (sets_expiry || delta.only_removes())
-            && cx.view.has(Capability::EntryTags)
             && cx.replica.incarnation != Incarnation::SERIAL
             && cx.options.planted != InjectedBug::AttemptsAllKept;
         let Some(last) = delta.mutations.last().map(|mutation| mutation.dot).filter(|_| applies) else { return Ok(()) };
@@ -124,7 +122,7 @@ impl Retries {
 /// older than the `promised` GC watermark, because some owners may have collected that marker.
 pub(in crate::node::coordinator) fn tag_entries(cx: &RequestContext, delta: &mut Delta, promised: Hlc) {
     let resets = delta.mutations.iter().flat_map(|mutation| &mutation.effects).any(|it| it.path.component.counts());
-    if cx.view.has(Capability::EntryTags) && !resets && cx.now.wall_ms >= promised.wall_ms() {
+    if !resets && cx.now.wall_ms >= promised.wall_ms() {
         EntryTag::record(&mut delta.mutations);
     }
 }

@@ -11,7 +11,6 @@ use crate::node::coordinator::store::spread;
 use crate::node::removal_notes::{ExpiryNote, Removed, add_notes, removals_key};
 use crate::node::replies::expiring_string;
 use crate::node::types::needs::Handling;
-use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::codec;
 
@@ -26,7 +25,7 @@ impl Retries {
         object: &Object,
     ) -> Result<(), StoreError> {
         let removes = running.needs.removes_observed() || matches!(running.needs.handling, Handling::SetsExpiry { .. });
-        if !removes || !cx.view.has(Capability::PopRecovery) || cx.replica.incarnation == Incarnation::SERIAL {
+        if !removes || cx.replica.incarnation == Incarnation::SERIAL {
             return Ok(());
         }
         if running.request.remember && running.operation().is_pop() {

@@ -28,7 +28,6 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::replies::{expiring_string, until_ms};
 use crate::node::script_pops::{ScriptPop, verdict_key};
 use crate::node::shortcuts::Shortcut;
-use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::bundle::{Bundle, Decline, Turn, Verdict};
 use crate::wire::codec;
@@ -217,9 +216,7 @@ impl Units {
         };
         let records = records(cx, &running, &writes, kept);
         // One write is whole by itself.
-        let is_joined = writes.len() + records.len() > 1
-            && cx.view.has(Capability::WholeBundles)
-            && cx.options.planted != InjectedBug::RemovalsOvertakeCopies;
+        let is_joined = writes.len() + records.len() > 1 && cx.options.planted != InjectedBug::RemovalsOvertakeCopies;
         let earlier = is_joined.then(|| cx.out.set_aside());
         for (key, value, until_ms) in records {
             let record = cx.replica.build_delta(cx.overlay, cx.now, &key, None, false, Hlc(0), |dots| {

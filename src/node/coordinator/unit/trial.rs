@@ -17,7 +17,6 @@ use crate::node::coordinator::request::InFlightRequest;
 use crate::node::coordinator::write::build::StoredWrite;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::savepoint::Savepoint;
-use crate::ring::capability::Capability;
 use crate::ring::slot::slot;
 use crate::storage::StoreError;
 use crate::wire::bundle::{BYTES_MAX, COMMANDS_MAX, Command, Decline, Turn, Verdict, Work, is_unbounded_read};
@@ -268,13 +267,6 @@ impl Trial<'_> {
             Done::Answered(response) => self.take_response(cx, response)?,
             Done::Stored(write) => self.take_write(index, write)?,
         };
-        if !cx.view.has(Capability::BundledPops) && self.writes.last().is_some_and(|(_, write)| write.has_popped()) {
-            return Err(UNFIT);
-        }
-        // In separate messages, the removal could reach an owner without its copy.
-        if !cx.view.has(Capability::WholeBundles) && destination == Destination::OtherKey {
-            return Err(UNFIT);
-        }
         self.string_bytes += if let Ok(Reply::Value(Some(value))) = &response.result { value.len() } else { 0 };
         // A string is only copied, so it is far cheaper than rows of its size. The message also needs room for the stored replies.
         let strings = self.string_bytes.min(cx.options.message_bytes_max / 2);

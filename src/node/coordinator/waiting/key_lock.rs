@@ -25,7 +25,6 @@ use crate::node::coordinator::read::phase::ReadPhase;
 use crate::node::coordinator::request::{ExtraReadState, InFlightRequest, Paging, Stage};
 use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::unit::lock::REPORT_AFTER_US;
-use crate::ring::capability::Capability;
 use crate::wire::message::Ticket;
 
 /// A conditional write checks at this interval whether the holder of its lock is stuck.
@@ -46,7 +45,7 @@ impl InFlightRequest {
 
     /// Returns the time at which a write that waits for the lock must act.
     fn next_lock_check_us(&self, cx: &RequestContext) -> u64 {
-        let wait_us = if self.reports_its_wait(cx) {
+        let wait_us = if self.reports_its_wait() {
             REPORT_AFTER_US.min(self.remaining_us(cx) / 2)
         } else if self.request.consistency.owners_only {
             return self.deadline_us;
@@ -59,12 +58,9 @@ impl InFlightRequest {
         self.deadline_us.min(cx.now.mono_us + wait_us)
     }
 
-    /// A node of the first release would take the report for a refusal, and try the next owner at once.
-    fn reports_its_wait(&self, cx: &RequestContext) -> bool {
-        self.is_forwarded()
-            && self.needs.is_conditional()
-            && self.lock_id().is_none()
-            && cx.view.has(Capability::WaitReports)
+    /// Returns true if the owner tells the sender of this write that it waits for its key.
+    fn reports_its_wait(&self) -> bool {
+        self.is_forwarded() && self.needs.is_conditional() && self.lock_id().is_none()
     }
 }
 
@@ -203,7 +199,7 @@ pub(in crate::node::coordinator) fn stop_awaiting_key(
         running.confirmation.renew();
         return Ok(Next::Begin(running));
     }
-    if running.reports_its_wait(cx) {
+    if running.reports_its_wait() {
         return Ok(Next::Finish(running, Err(RequestError::still_waiting())));
     }
     if running.may_take_lock_over() {

@@ -235,7 +235,7 @@ impl Waiting for Requests {
                 running.deadline_us += more_us;
                 running.asked_us += more_us;
                 // A lease needs its renewal now.
-                let has_lease = matches!(running.stage, Stage::Forwarded { .. }) && !running.attempt.is_timed();
+                let has_lease = matches!(running.stage, Stage::Forwarded { .. });
                 running.attempt.postpone(more_us);
                 running.wake_us = if has_lease { now_us } else { running.wake_us.saturating_add(more_us) };
                 self.wakes.insert((running.wake_us, *ticket));

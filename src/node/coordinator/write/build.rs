@@ -257,7 +257,7 @@ pub(in crate::node::coordinator) fn plan_write(
         // An owner is often unreachable before the view shows it, and each such outage gets its own pool of TTL
         // generations.
         let silence = if knows_all() { 0 } else { cx.peers.silences_ended + 1 };
-        GenerationPool::new([cx.replica.incarnation.0, cx.view_number, silence], cx.view.version(), probed)
+        GenerationPool::new([cx.replica.incarnation.0, cx.view_number, silence], probed)
     });
     let facts = Facts {
         key: &request.key,

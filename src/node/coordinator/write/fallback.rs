@@ -21,7 +21,6 @@ use crate::node::coordinator::request::{InFlightRequest, Payload, Replicating, S
 use crate::node::coordinator::retry::first_reply::send_first_reply;
 use crate::node::coordinator::stand_ins::fallback_candidates;
 use crate::node::coordinator::store::store_locally;
-use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Role, Ticket};
 
@@ -128,7 +127,7 @@ pub(super) fn ask_own_fallback(
     replicating: &mut Replicating,
     owner: NodeId,
 ) -> Result<(), StoreError> {
-    if cx.view.has(Capability::OwnHints) && cx.view.stand_ins(running.partition).next().is_some() {
+    if cx.view.stand_ins(running.partition).next().is_some() {
         send_hints(cx, ticket, running, replicating, smallvec![(owner, owner)])?;
     }
     if replicating.pending.contains(owner) || replicating.acks.contains(owner) {

@@ -36,7 +36,6 @@ use crate::node::types::facts::Facts;
 use crate::node::types::generation::basis;
 use crate::node::types::mutations::Mutations;
 use crate::node::types::needs::Needs;
-use crate::ring::capability::Capability;
 use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::carriers::op::Decoded;
@@ -218,8 +217,7 @@ pub(in crate::node::coordinator) fn write_lightly(
 
 /// Returns true if this node owns the partition in a stable layout, and expects every owner to store a write.
 fn is_healthy(cx: &RequestContext, partition: Partition) -> bool {
-    cx.view.has(Capability::LightWrites)
-        && cx.view.phase().is_none()
+    cx.view.phase().is_none()
         && cx.view.is_owner(partition, cx.options.me)
         && cx.view.owners(partition).all(|owner| cx.hears(owner))
         && cx.replica.incarnation != Incarnation::SERIAL

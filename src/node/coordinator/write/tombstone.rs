@@ -14,7 +14,6 @@ use crate::data::row::{Put, Row};
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::request::InFlightRequest;
 use crate::node::injected_bugs::InjectedBug;
-use crate::ring::capability::Capability;
 
 /// The least time that a `DEL` waits for the nodes beyond its quorum, so that jitter causes no tombstone.
 const LAST_OWNER_WAIT_US: u64 = 20_000;
@@ -29,16 +28,14 @@ impl InFlightRequest {
     /// Returns true if a `DEL` has found no live entry (`object`) on a majority. Its delta then begins with an empty mutation,
     /// for `WATCH`. A string that it defeats is in no watch's baseline, and so aborts the transaction by its own dot.
     pub(super) fn is_idle_deletion(&self, cx: &RequestContext, object: &Object) -> bool {
-        self.receipt.owners() * 2 > cx.view.owner_count()
-            && cx.view.has(Capability::BlindDeletions)
-            && !object.is_visible(cx.now.wall_ms)
+        self.receipt.owners() * 2 > cx.view.owner_count() && !object.is_visible(cx.now.wall_ms)
     }
 
     /// Returns the counter resets that accompany the tombstone of a `DEL` that finds its work done. Because of the tombstone,
     /// that `DEL` does not replicate the rows that it has read (`object`).
     pub(super) fn beside_tombstone(&self, cx: &RequestContext, object: &Object) -> Vec<Effect> {
         let may_differ = self.confirmed.is_some() || !self.receipt.disagreed.is_empty();
-        if !may_differ || !cx.view.has(Capability::BlindDeletions) || object.is_visible(cx.now.wall_ms) {
+        if !may_differ || object.is_visible(cx.now.wall_ms) {
             return Vec::new();
         }
         object.rows.iter().filter_map(|(path, row)| earlier_reset(path, row)).collect()
@@ -55,9 +52,7 @@ impl InFlightRequest {
         let has_read_circle = heard >= cx.view.owner_count()
             && !cx.view.has_other_layouts()
             && cx.view.stand_ins(self.partition).all(|node| self.extra_read.without_hints.contains(node));
-        !has_read_circle
-            && (cx.view.has(Capability::BlindDeletions) || self.is_weak_deletion(cx, heard))
-            && cx.options.planted != InjectedBug::WeakDeletesLeaveNothing
+        !has_read_circle && cx.options.planted != InjectedBug::WeakDeletesLeaveNothing
     }
 }
 

@@ -6,7 +6,6 @@ use crate::data::id::{NodeId, Partition};
 use crate::node::context::ShardContext;
 use crate::node::repair::Repair;
 use crate::node::replica::sync::snapshot::Head;
-use crate::ring::capability::Capability;
 use crate::storage::StoreError;
 use crate::wire::control::HandoverBody;
 use crate::wire::message::Ticket;
@@ -55,12 +54,10 @@ impl Incoming {
 }
 
 impl Repair {
-    /// Returns true if the partition may catch up by snapshot: the cluster version supports that, the local copy is
+    /// Returns true if the partition may catch up by snapshot: the node has its cluster record, the local copy is
     /// replaceable, and no transfer has failed since the partition's last full sync.
     fn may_take_snapshot(&self, cx: &ShardContext, partition: Partition) -> bool {
-        cx.view.has(Capability::Snapshots)
-            && cx.replica.is_replaceable(partition)
-            && !self.snapshots.failed.contains(&partition)
+        cx.view.is_founded() && cx.replica.is_replaceable(partition) && !self.snapshots.failed.contains(&partition)
     }
 
     /// Returns true if the partition waits for a snapshot and can still install it. The log is kept for that purpose

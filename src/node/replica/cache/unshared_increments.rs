@@ -294,7 +294,7 @@ mod tests {
         unshared.attach(&mut sends);
         let messages = sends.into_iter().map(|send| send.message).collect();
         let batch = MessageBatch { epoch: 1, messages, traced: Vec::new() };
-        let bytes = PeerFrame::of(batch.clone(), 9).encode_for(9);
+        let bytes = PeerFrame::from(batch.clone()).encode();
         assert_eq!(PeerFrame::decode(&bytes, usize::MAX).unwrap().into_batch(), batch);
         assert!(batch.messages[1].increments().is_none());
         batch.messages[0].increments().map_or_else(Vec::new, |list| list.iter().map(|it| it.dot.counter).collect())

@@ -27,7 +27,6 @@ use crate::data::op::Key;
 use crate::data::path::{Component, Path, key_prefix, row_key};
 use crate::data::row::Row;
 use crate::node::injected_bugs::InjectedBug;
-use crate::ring::capability::Capability;
 use crate::storage::{Extent, Space, StoreError};
 use crate::wire::message::{LogRow, STEP_ROWS};
 
@@ -252,10 +251,8 @@ impl Replica {
                     }
                     let reply = match one.op_id.filter(|_| self.planted != InjectedBug::RepliesLeftBehind) {
                         Some(op_id) if one.remember => Self::recorded_reply(overlay, partition, op_id)?,
-                        Some(op_id) if Capability::CarriedReplies.is_in(self.cluster_version) => {
-                            self.recent.replies.get(op_id)
-                        }
-                        _ => None,
+                        Some(op_id) => self.recent.replies.get(op_id),
+                        None => None,
                     };
                     if let Some(copy) = reply {
                         bytes += copy.1.len();

@@ -598,7 +598,7 @@ mod tests {
     use super::*;
     use crate::data::clock::Stamp;
     use crate::data::row::Put;
-    use crate::node::gc_watermark::Cut;
+    use crate::node::gc_watermark::GcBounds;
     use crate::node::replica::cache::object_cache::Objects;
     use crate::node::replica::gc::Position;
     use crate::storage::{MemoryStore, Storage};
@@ -650,7 +650,7 @@ mod tests {
 
         let now = Now { wall_ms: NOW.wall_ms + 10_000, ..NOW };
         let floor = Hlc::from_wall_ms(now.wall_ms);
-        let cut = Cut { floor, began: floor, target: replica.state(&overlay, P).unwrap().seen.clone() };
+        let cut = GcBounds { floor, began: floor, target: replica.state(&overlay, P).unwrap().seen.clone() };
         let mut position = Position::default();
         while !replica.collect(&mut overlay, now, P, &cut, &mut position, false).unwrap().done {}
         assert!(components(&overlay).is_empty(), "garbage collection drops the expiry row");

@@ -24,7 +24,6 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::keys::{tagged, upper_bound};
 use crate::node::replica::log::Removers;
 use crate::node::replica::{Overlay, Replica, corrupt, decode, try_scan};
-use crate::ring::capability::Capability;
 use crate::storage::{Space, Storage, StoreError};
 use crate::wire::codec;
 use crate::wire::control::HandoverState;
@@ -32,8 +31,6 @@ use crate::wire::message::LogRow;
 use crate::wire::packed_log::PackedLog;
 
 const TAG: u8 = b'q';
-/// Before cluster version 8, no pages are stored, and a snapshot replaces only a copy with at most this many log entries.
-const UNPAGED_ENTRIES_MAX: u64 = 8_192;
 /// The most bytes of local writes in the markers of one installation, and in one page.
 pub(crate) const OWN_BYTES_MAX: usize = 16 << 20;
 /// The most pages that one step saves: about 30,000 writes.
@@ -137,12 +134,8 @@ impl Replica {
     /// Returns true if a snapshot may replace the local copy of a partition: the replica is bootstrapping, and its log
     /// still describes everything that it holds.
     pub(crate) fn is_replaceable(&self, partition: Partition) -> bool {
-        let entries_max =
-            if Capability::PagedSync.is_in(self.cluster_version) { u64::MAX } else { UNPAGED_ENTRIES_MAX };
         !self.is_replaying(partition)
-            && self.loaded(partition).is_some_and(|state| {
-                state.novice && !state.unsure && state.log_start.is_empty() && state.log_entries <= entries_max
-            })
+            && self.loaded(partition).is_some_and(|state| state.novice && !state.unsure && state.log_start.is_empty())
     }
 
     /// Returns true while the partition's rows lack some of the writes that the replica accepted before a snapshot.
@@ -167,22 +160,18 @@ impl Replica {
         if self.has_lost_own_writes(overlay, partition, theirs)? || !self.is_replaceable(partition) {
             return Ok(Saving::Impossible);
         }
-        let may_page = Capability::PagedSync.is_in(self.cluster_version);
-        let (page_bytes, removers) =
-            if may_page { (limits.page, Removers::Follow) } else { (OWN_BYTES_MAX, Removers::Included) };
         for _ in 0..SAVED_AT_ONCE {
             let have = self.own_pages.saved.get(&partition).map(|saved| saved.dots.clone()).unwrap_or_default();
-            let log = self.read_log(overlay, partition, &have, (page_bytes, OWN_BYTES_MAX), removers)?;
+            let log = self.read_log(overlay, partition, &have, (limits.page, OWN_BYTES_MAX), Removers::Follow)?;
             let is_last = log.entries.is_empty() || !log.more && entry_bytes(&log.entries) <= limits.marker;
-            if log.trimmed || !is_last && !may_page {
+            if log.trimmed {
                 return Ok(Saving::Impossible);
             }
             if is_last {
                 let state = self.handover_state(overlay, partition, Some(OpId([0; 16])), OWN_BYTES_MAX / 16)?;
-                let is_whole = may_page || state.next_operation.is_none();
                 let own =
                     OwnWrites { entries: log.entries, state: HandoverState { seen: Context::default(), ..state } };
-                return Ok(if is_whole { Saving::Done(own) } else { Saving::Impossible });
+                return Ok(Saving::Done(own));
             }
             if self.own_pages.saved.values().map(|saved| saved.bytes).sum::<u64>() >= limits.pages {
                 return Ok(Saving::Impossible);

@@ -87,7 +87,7 @@ impl Cluster {
         }
         // A node always coordinates a request that was forwarded to it.
         self.requests += 1;
-        self.inject(node, node, Body::Forward { ticket: self.requests, request });
+        self.inject(node, node, Body::Forward { ticket: self.requests, request, extra: None });
         (self.requests, op_id)
     }
 

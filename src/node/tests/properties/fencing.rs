@@ -9,9 +9,9 @@ use crate::data::id::StoreId;
 use crate::data::op::Op;
 use crate::node::event::{Event, News};
 use crate::node::io::ShardOptions;
-use crate::ring::record::{PROVENANCE_VERSION, Record};
+use crate::ring::record::{LATEST_VERSION, Record};
 use crate::ring::view::View;
-use crate::wire::message::{Answer, Body, Fence, Question};
+use crate::wire::message::{Body, Fence};
 
 const HORIZON_S: u64 = 60;
 
@@ -23,19 +23,18 @@ struct Members {
     pulls_wait: bool,
     /// Messages from this node are lost.
     mute: Option<usize>,
-    /// The answers given to fence proposals.
-    agreed: Vec<bool>,
 }
 
 impl Members {
     /// Starts three empty nodes and lets them bootstrap.
     fn new() -> Self {
         let mut cluster = Cluster { holds: |_| true, ..Cluster::with_layout(numbered(3, 3, 8)) };
-        // The shards judge a fence by the same rules at every version, but only at this one do they agree without a control plane.
-        let version = PROVENANCE_VERSION;
-        cluster.view = View::of_record(&Record { version, epoch: 1, ..Record::first((*cluster.view.layout).clone()) });
+        // The record has counted the maximum downtime, so that each shard's consent depends only on what it has seen.
+        let downtimes = (0..3).map(|at| (cluster.id(at), HORIZON_S * 1_000_000)).collect();
+        let record = Record { version: LATEST_VERSION, epoch: 1, ..Record::first((*cluster.view.layout).clone()) };
+        cluster.view = View::of_record(&record.with_downtimes(downtimes));
         let stores = vec![StoreId(1), StoreId(2), StoreId(3)];
-        let mut members = Self { cluster, stores, up: [true; 3], pulls_wait: false, mute: None, agreed: Vec::new() };
+        let mut members = Self { cluster, stores, up: [true; 3], pulls_wait: false, mute: None };
         (0..3).for_each(|at| members.start(at));
         members.advance(5);
         members
@@ -88,9 +87,6 @@ impl Members {
     /// Delivers or drops every message in flight, newest first.
     fn settle(&mut self) {
         while let Some(envelope) = self.cluster.in_flight.pop() {
-            if let Some(Body::Answered { answer: Answer::Away(away), .. }) = envelope.body() {
-                self.agreed.push(*away);
-            }
             let is_page = envelope.message.is_page()
                 || matches!(envelope.body(), Some(Body::PullReply { .. } | Body::SyncPage { .. }));
             if self.up[envelope.to] && self.mute != Some(envelope.from) && !(self.pulls_wait && is_page) {
@@ -111,23 +107,18 @@ impl Members {
         self.settle();
     }
 
-    /// Creates a tombstone, waits longer than the maximum downtime, and returns the nodes that have fenced the given
-    /// node.
+    /// Creates a tombstone, waits longer than the maximum downtime, and returns the nodes that consent to fencing the
+    /// given node.
     fn fenced_by(&mut self, away: usize) -> Vec<usize> {
         self.submit(0, set("v"));
         self.submit(0, Op::Delete);
         self.advance(HORIZON_S + 30);
-        (0..3).filter(|at| self.cluster.nodes[*at].1.has_fenced(self.cluster.id(away), self.stores[away])).collect()
+        (0..3).filter(|at| self.up[*at] && self.agrees(*at, away)).collect()
     }
 
     /// Returns true if node `at` agrees to fence the other node.
-    fn agrees(&mut self, at: usize, away: usize) -> bool {
-        let members = vec![Fence { node: self.cluster.id(away), store: self.stores[away] }];
-        let body = Body::Ask { number: 0, question: Question::Away { members } };
-        self.agreed.clear();
-        self.cluster.inject(0, at, body);
-        self.settle();
-        self.agreed[0]
+    fn agrees(&self, at: usize, away: usize) -> bool {
+        self.cluster.nodes[at].1.consents_to(Fence { node: self.cluster.id(away), store: self.stores[away] })
     }
 }
 
@@ -170,11 +161,11 @@ fn a_member_that_returned_without_reporting_is_not_fenced() {
     members.set_liveness(2, true);
     members.set_liveness(2, false);
     members.mute = None;
-    members.advance(HORIZON_S);
+    members.advance(HORIZON_S + 5);
     assert!(!members.agrees(1, 2));
     members.set_liveness(2, true);
     members.advance(5);
     members.set_liveness(2, false);
-    members.advance(HORIZON_S);
+    members.advance(HORIZON_S + 5);
     assert!(members.agrees(1, 2), "the member has reported");
 }

@@ -7,7 +7,6 @@ use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
 use crate::data::id::OpId;
 use crate::data::op::{Op, Reply, RequestError, Response};
-use crate::ring::record::OUTCOMES_VERSION;
 use crate::wire::levels::LevelBody;
 
 /// Five nodes, with the three owners of the key `k` first.
@@ -68,11 +67,9 @@ fn a_write_whose_pre_read_is_answered_after_the_deadline_has_no_effect() {
     network.assert_reads_everywhere(&Op::Get, &text("a"));
 }
 
-/// Runs cluster version 8, the last in which a forwarded request expires by the wall clock. The owner takes it for expired.
 #[test]
 fn a_forwarded_request_succeeds_although_the_owners_clock_is_far_ahead() {
     let (mut cluster, [a, .., e]) = five_nodes();
-    cluster.set_version(OUTCOMES_VERSION);
     cluster.ahead_ms = Some((a, 60_000));
     assert_eq!(cluster.ask(e, set("v")).result, Ok(Reply::Bool(true)));
     assert_eq!(cluster.ask(e, Op::Get).result, Ok(text("v")));
