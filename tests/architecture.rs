@@ -272,30 +272,6 @@ fn only_the_carriers_know_how_an_operation_is_carried() {
 }
 
 #[test]
-fn the_engine_runs_on_no_released_adapter_type() {
-    // These files define the adapters, re-export them under their released paths, or keep a released signature.
-    let may_name = |source: &Source, line: &str| {
-        source.name.ends_with("/released.rs") || source.name == "sim/check/answers.rs" || line.starts_with("pub use ")
-    };
-    let is_engine = |source: &&Source| matches!(source.layer(), Some("node" | "host" | "sim")) && !source.is_test();
-    let mut violations = Vec::new();
-    for source in sources().iter().filter(is_engine) {
-        for (at, line) in source.code().filter(|(_, line)| !may_name(source, line)) {
-            let names_input = line.contains("io::") && contains_word(line, "Input");
-            let words = ["Outbox", "LaneInput", "CoordinatorContext", "Desk", "run_turn"];
-            for word in words.into_iter().filter(|word| contains_word(line, word)).chain(names_input.then_some("Input"))
-            {
-                violations.push(format!(
-                    "src/{}:{at}: {word} is a released adapter; use Event, Effects, Arrival or RequestContext",
-                    source.name
-                ));
-            }
-        }
-    }
-    check(violations);
-}
-
-#[test]
 fn the_coordinator_names_no_operation_or_data_type() {
     let is_checked =
         |source: &&Source| source.name.starts_with("node/coordinator/") && source.name != "node/coordinator/plan.rs";
@@ -425,22 +401,6 @@ fn every_file_is_declared_as_a_module() {
         };
         if !all.iter().any(|other| other.name == parent && declares(&other.text)) {
             violations.push(format!("src/{}: no `mod {module};` in {parent}: declare it or delete it", source.name));
-        }
-    }
-    check(violations);
-}
-
-#[test]
-fn code_asks_for_capabilities_instead_of_comparing_versions() {
-    let mut violations = Vec::new();
-    for source in sources().iter().filter(|source| !source.is_test()) {
-        // The released methods `has_version_8` and `has_version_9` are adapters.
-        for (at, line) in source.code().filter(|_| source.name != "api/backend.rs") {
-            let is_version = |word: &str| word.contains("_VERSION") && !word.contains("LATEST_VERSION");
-            let words: Vec<&str> = line.split(' ').collect();
-            if words.windows(2).any(|pair| ["<", "<=", ">", ">="].contains(&pair[0]) && is_version(pair[1])) {
-                violations.push(format!("src/{}:{at}: versions are compared; use ring::capability", source.name));
-            }
         }
     }
     check(violations);

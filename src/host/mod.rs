@@ -43,7 +43,6 @@ pub mod options;
 pub mod paged_delete;
 pub mod peers;
 pub mod quic_dispatch;
-mod released;
 mod repair;
 pub mod reply;
 pub mod request_metrics;

@@ -47,9 +47,6 @@ injected_bugs! {
     EmptyFallbacksIgnored = 54, "empty_fallbacks_ignored": "a fallback node without hints completes a sloppy quorum";
     VotesNotSynced = 55, "votes_not_synced": "a vote is fsynced before it is sent";
     WipedNodesVote = 56, "wiped_nodes_vote": "an emptied node votes only after copying the votes of all members";
-    FinalizeUnchecked = 57, "finalize_unchecked":
-        "an upgrade is finalized only if every member supports the new version";
-    UpgradeFinalizesItself = 153, "upgrade_finalizes_itself": "only an operator finalizes a cluster that is not new";
     RecoveryTakesNextEpoch = 154, "recovery_takes_next_epoch":
         "a recovered record replaces the records that only the lost members know";
     BarrierSkipsMember = 58, "barrier_skips_member": "a phase ends only when every member has finished it";

@@ -46,8 +46,6 @@ exemptions! {
     CopyLost = "copy_lost", Manual("exceptions.md", "An acknowledged write is lost");
     /// A removal found an entry gone, and the earlier removal was then lost.
     EarlierRemovalLost = "earlier_removal_lost", Manual("exceptions.md", "A deleted value returns");
-    /// A node handled the write below the cluster version that gives the guarantee.
-    OldVersion = "old_version", Manual("exceptions.md", "Upgrades and clocks");
     /// A removal need not have read an earlier write, because their levels do not intersect.
     UnseenWrite = "unseen_write", Manual("data-types.md", "Removals");
     /// An owner that has missed an earlier write still returns a removed entry.

@@ -13,7 +13,6 @@ use crate::data::path::Path;
 use crate::data::row::{Generation, Register, Row};
 use crate::node::replica::LogEntry;
 use crate::node::replies::REPLIES;
-use crate::ring::capability::Capability;
 
 /// One mutation, as its coordinator stored it.
 #[derive(Debug)]
@@ -44,9 +43,8 @@ pub(crate) struct Content {
 
 #[derive(Default)]
 pub(crate) struct Ledger {
-    /// The wall time and the cluster version of the shard whose batch is running.
+    /// The wall time  of the shard whose batch is running.
     pub wall_ms: u64,
-    pub version: u16,
     /// The time at which the client sent the latest attempt of each operation.
     pub sent_us: BTreeMap<OpId, u64>,
     /// The keys that have had a serial write, and whose record is therefore incomplete.
@@ -59,7 +57,6 @@ pub(crate) struct Ledger {
     by_removed_dot: BTreeMap<GlobalDot, Vec<usize>>,
     by_row: BTreeMap<Key, BTreeMap<Path, Vec<usize>>>,
     contents: BTreeMap<GlobalDot, Content>,
-    old_operations: BTreeSet<OpId>,
 }
 
 impl Ledger {
@@ -69,7 +66,6 @@ impl Ledger {
             return;
         }
         let index = self.changes.len();
-        self.note_handled(log.op_id);
         log.op_id.into_iter().for_each(|op_id| self.by_operation.entry(op_id).or_default().push(index));
         log.removes.iter().for_each(|removed| self.by_removed_dot.entry((dot.0, *removed)).or_default().push(index));
         for path in log.paths.iter().filter(|_| log.puts) {
@@ -81,11 +77,6 @@ impl Ledger {
     /// Returns the mutation with this position in the order of creation.
     pub fn change(&self, index: usize) -> Option<&Change> {
         self.changes.get(index)
-    }
-
-    /// Records that the running batch admits or coordinates an operation.
-    pub fn note_handled(&mut self, op_id: Option<OpId>) {
-        self.old_operations.extend(op_id.filter(|_| !Capability::Provenance.is_in(self.version)));
     }
 
     /// Records the entries of a row that any node stores.
@@ -115,11 +106,6 @@ impl Ledger {
             Row::Deadline(row) => note(row.dot, Content { stamp: Some(row.stamp), expiry_ms: row.at_ms, ..none }),
             Row::Retried(_) => {}
         }
-    }
-
-    /// Returns true if a node has handled the operation at a cluster version whose entries store no provenance.
-    pub fn is_old(&self, op_id: OpId) -> bool {
-        self.old_operations.contains(&op_id)
     }
 
     /// Returns `None` if the entry was replaced before any node committed it.

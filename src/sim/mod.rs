@@ -42,16 +42,6 @@ pub mod trace;
 mod typed_load;
 pub mod world;
 
-// Former module names, kept so that existing programs still compile.
-#[doc(hidden)]
-pub mod ghost {
-    pub use super::oracle::*;
-}
-#[doc(hidden)]
-pub mod roll_call {
-    pub use super::final_reads::*;
-}
-
 use std::collections::BTreeMap;
 use std::panic::{UnwindSafe, catch_unwind};
 

@@ -41,10 +41,6 @@ struct Disk {
     synced: u64,
 }
 
-// The former name, kept so that existing programs still compile.
-#[doc(hidden)]
-pub use Oracle as Ghost;
-
 /// Identifies a row independently of the node that stores it.
 type RowId = (Partition, Key, Path);
 

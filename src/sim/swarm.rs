@@ -31,7 +31,7 @@ const WORKLOADS: [(&str, &[u8]); 17] = [
     ("fallbacks", b"F"),
 ];
 
-/// The workloads that fewer seeds have, so that enough seeds remain for the older cluster versions.
+/// The workloads that fewer seeds have.
 const RARE_WORKLOADS: [(&str, &[u8]); 2] = [("streams", b"EEIHYJ"), ("feed", &[FEED])];
 
 /// The aims whose plans take any workload and any further fault. The checkers of the others rely on their exact plans.
@@ -85,7 +85,7 @@ fn combine(random: &Random, draw: &mut Random, hurt_us: u64) -> Scenario {
     kinds.extend(WORKLOADS.iter().filter(|_| draw.chance(WORKLOAD_PPM)).flat_map(|(_, letters)| *letters));
     let rare = &mut random.fork("workloads");
     kinds.extend(RARE_WORKLOADS.iter().filter(|_| rare.chance(RARE_WORKLOAD_PPM)).flat_map(|(_, letters)| *letters));
-    // Redis clients send serial commands, so the run must have their cluster version and stay within their limits.
+    // Redis clients send serial commands, so the run must stay within their limits.
     kinds.extend(kinds.iter().any(is_redis).then_some(b'W'));
     kinds.extend((kinds.iter().any(is_redis) && random.fork("flushes").chance(FLUSHES_PPM)).then_some(FLUSHES));
     let (has_moves, has_restore) = (draw.chance(MOVES_PPM), draw.chance(BACKUP_PPM));

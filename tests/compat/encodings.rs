@@ -15,18 +15,18 @@ use tidewater::data::op::{Key, Kind, Outcome, Reply, RequestError};
 use tidewater::data::path::{Component, Path};
 use tidewater::data::row::{Birth, Deadline, Floor, Life, Put, Register, Retried, Row, Sibling, Tally};
 use tidewater::node::replica::LogEntry;
-use tidewater::node::replica::recent::Known;
+use tidewater::node::replica::recent_ops::Known;
 use tidewater::ring::layout::{Layout, Member};
 use tidewater::wire::message::Fence;
 
 use tidewater::data::id::hash64;
 use tidewater::data::mutation::context_token;
 use tidewater::data::path::{key_prefix, row_key};
+use tidewater::node::clock_sync;
 use tidewater::node::fence::Fences;
 use tidewater::node::membership::{Membership, SwimOptions};
-use tidewater::node::replica::objects::Objects;
-use tidewater::node::replica::{Replica, Turn, packed};
-use tidewater::node::timekeeping;
+use tidewater::node::replica::object_cache::Objects;
+use tidewater::node::replica::{Overlay, Replica, packed};
 use tidewater::storage::{Batch, MemoryStore, Space, Storage};
 use tidewater::wire::codec;
 use tidewater::wire::frame::FrameWriter;
@@ -87,7 +87,7 @@ fn private_metadata_loads_from_its_released_bytes() {
     batch.put(Space::Meta, from_hex(&format!("61{:016x}{:016x}0000", 23, 21)), Bytes::new());
     let store = MemoryStore::new();
     store.commit(&batch, false).unwrap();
-    let turn = Turn::new(&store as &dyn Storage);
+    let turn = Overlay::new(&store as &dyn Storage);
 
     let mut replica = Replica::new(Incarnation(7), 8, Objects::new(0, 0));
     let state = replica.state(&turn, Partition(2)).unwrap();
@@ -137,7 +137,7 @@ fn row_keys_digests_frames_and_datagrams_keep_their_bytes() {
     let mut frames = FrameWriter::new(100);
     frames.push(&Bytes::from("payload")).unwrap();
     record("frame", &frames.take().pieces.concat());
-    record("clock-datagram", &timekeeping::tell(1_700_000_000_000));
+    record("clock-datagram", &clock_sync::encode(1_700_000_000_000));
 
     // Node 1 receives a SWIM packet from node 2. The header of its reply is recorded; the gossip after it may vary.
     let identity = |node: u64| format!("{node:016x}{:016x}{:08x}{:016x}", 10 + node, 0, 20 + node);

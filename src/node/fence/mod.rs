@@ -414,7 +414,7 @@ fn number_at(key: &[u8], at: usize) -> Option<u64> {
 mod tests {
     use super::*;
     use crate::ring::layout::{Layout, Member};
-    use crate::ring::record::{LATEST_VERSION, Record};
+    use crate::ring::record::Record;
     use crate::storage::MemoryStore;
 
     const HORIZON_US: u64 = 1_000;
@@ -432,7 +432,7 @@ mod tests {
         let members = numbers.clone().map(member).collect();
         let layout = Layout { version: 1, parent: 0, replicas, partitions: 32, members };
         let downtimes = numbers.clone().filter(|number| !up[*number as usize]).map(|number| (node(number), HORIZON_US));
-        let record = Record { version: LATEST_VERSION, epoch: 1, ..Record::first(layout) };
+        let record = Record { epoch: 1, ..Record::first(layout) };
         let view = View::of_record(&record.with_downtimes(downtimes.collect()));
         numbers.fold(view, |view, number| view.with_store(node(number), StoreId(number + 10))).with_flags(up)
     }
@@ -478,7 +478,7 @@ mod tests {
         let (overlay, mut fences) = load(&store);
         let with_downtime = |downtime_us| {
             let earlier = view([true, true, false]);
-            let record = Record { version: LATEST_VERSION, ..Record::first((*earlier.layout).clone()) };
+            let record = Record::first((*earlier.layout).clone()).successor();
             View::of_record(&record.with_downtimes([(node(2), downtime_us)].into())).with_liveness_of(&earlier)
         };
         let (half, whole) = (with_downtime(HORIZON_US / 2), with_downtime(HORIZON_US));
@@ -504,7 +504,7 @@ mod tests {
 
         let (mut overlay, mut fences) = load(&store);
         let unheard = view([true, true, false]).with_store(node(2), StoreId::default());
-        let early = Record { version: LATEST_VERSION, epoch: 1, ..Record::first((*unheard.layout).clone()) };
+        let early = Record { epoch: 1, ..Record::first((*unheard.layout).clone()) };
         let early =
             View::of_record(&early.with_downtimes([(node(2), HORIZON_US - 1)].into())).with_liveness_of(&unheard);
         fences.observe(&early, node(0), 0);

@@ -360,7 +360,7 @@ mod tests {
                 let (key, mutations) = (Key::new("k"), order.map(mutation).into());
                 let at = lookup_key(&key_prefix(Partition(0), &key), &path);
                 let delta = Delta { key, op_id: None, remember: false, made: Hlc(2), basis: None, mutations };
-                let (store, mut replica) = (MemoryStore::new(), Replica::latest(Incarnation(9), 1, Objects::new(0, 0)));
+                let (store, mut replica) = (MemoryStore::new(), Replica::new(Incarnation(9), 1, Objects::new(0, 0)));
                 let mut overlay = Overlay::new(&store as &dyn Storage);
                 replica.apply_delta(&mut overlay, Now { wall_ms: 1, mono_us: 0 }, &delta, false).unwrap();
                 let stamp = replica.row(&overlay, &at).unwrap().as_ref().and_then(Row::stamp);

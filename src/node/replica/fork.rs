@@ -20,7 +20,7 @@ impl Replica {
         let state = PartitionState { spent: 0, novice: false, behind: false, tail_lost: false, ..state };
         let mut fork = Self::new(Incarnation::SERIAL, self.partitions.len() as u16, Objects::new(0, 0));
         fork.partitions[usize::from(partition.0)] = Some(Box::new(state));
-        (fork.clock, fork.cluster_version) = (self.clock, self.cluster_version);
+        fork.clock = self.clock;
         (fork.op_id_window_ms, fork.thresholds) = (self.op_id_window_ms, self.thresholds);
         fork.scores = self.scores.fork(partition);
         fork.journal = Some(Vec::new());

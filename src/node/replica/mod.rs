@@ -170,8 +170,6 @@ pub struct Replica {
     pub(crate) shortcuts: Shortcuts,
     /// How long an operation ID is kept for deduplicating retries, in milliseconds.
     pub op_id_window_ms: u64,
-    /// The cluster version, which determines the encoding of checkpoints.
-    pub(super) cluster_version: u16,
     /// The deltas that this replica has built, if it is a fork (see `fork`).
     journal: Option<Vec<Delta>>,
     pub(crate) arena: arena::Arena,
@@ -215,7 +213,6 @@ impl Replica {
             planted: InjectedBug::None,
             shortcuts: Shortcuts::default(),
             op_id_window_ms: 600_000,
-            cluster_version: crate::ring::record::LATEST_VERSION,
             journal: None,
             arena: Default::default(),
         }
@@ -341,8 +338,7 @@ pub(super) fn corrupt(what: &'static str) -> StoreError {
 
 #[cfg(test)]
 impl Replica {
-    /// Like [`Replica::new`], at the latest cluster version.
     pub(super) fn latest(incarnation: Incarnation, partitions: u16, objects: Objects) -> Self {
-        Self { cluster_version: crate::ring::record::LATEST_VERSION, ..Self::new(incarnation, partitions, objects) }
+        Self::new(incarnation, partitions, objects)
     }
 }

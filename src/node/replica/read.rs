@@ -668,7 +668,7 @@ mod tests {
         ) {
             let keys = ["one", "two", "three"].map(Key::new);
             let store = MemoryStore::new();
-            let mut replica = Replica::latest(Incarnation(1), 4, Objects::new(objects_bytes, 7));
+            let mut replica = Replica::new(Incarnation(1), 4, Objects::new(objects_bytes, 7));
             let prefixes = keys.clone().map(|key| key_prefix(replica.partition_of(&key), &key));
             let forgotten = replica.partition_of(&keys[0]);
             let mut models = [BTreeMap::new(), BTreeMap::new(), BTreeMap::new()];
@@ -720,7 +720,7 @@ mod tests {
                         replica.finish(&mut overlay);
                         store.commit(&overlay.take_batch(), false).unwrap();
                         if matches!(step, ReplicaAction::Restart) {
-                            replica = Replica::latest(Incarnation(2), 4, Objects::new(objects_bytes, 7));
+                            replica = Replica::new(Incarnation(2), 4, Objects::new(objects_bytes, 7));
                         }
                     }
                 }

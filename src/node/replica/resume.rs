@@ -180,12 +180,12 @@ mod tests {
     const PEER: Incarnation = Incarnation(2);
     const DOT: Dot = Dot { incarnation: WRITER, counter: 5 };
 
-    fn view(version: u16) -> View {
-        View::of_record(&Record {
-            version,
-            epoch: 1,
-            ..Record::first(Layout { partitions: 1, ..layout(1, &["a", "b"]) })
-        })
+    fn first_record() -> Record {
+        Record::first(Layout { partitions: 1, ..layout(1, &["a", "b"]) })
+    }
+
+    fn view() -> View {
+        View::of_record(&first_record().successor())
     }
 
     fn delta(dot: Dot, removes: Vec<Dot>) -> Delta {
@@ -198,7 +198,7 @@ mod tests {
     fn store_after<T>(incarnation: Incarnation, batch: impl FnOnce(&mut Replica, &mut Overlay) -> T) -> MemoryStore {
         let store = MemoryStore::new();
         store.commit(&record_run(incarnation, 7), false).unwrap();
-        let mut replica = Replica::latest(incarnation, 1, Objects::new(0, 0));
+        let mut replica = Replica::new(incarnation, 1, Objects::new(0, 0));
         let mut overlay = Overlay::new(&store as &dyn Storage);
         batch(&mut replica, &mut overlay);
         replica.finish(&mut overlay);
@@ -217,14 +217,14 @@ mod tests {
             store_after(WRITER, |replica, overlay| replica.apply_delta(overlay, NOW, &write, true).unwrap()),
             store_after(WRITER, |replica, overlay| replica.reserve_dots(overlay, NOW, &write).unwrap()),
         ] {
-            assert_eq!(claim(&store, &view(7), WRITER).unwrap().unwrap().last_counters, [5]);
-            assert_eq!(claim(&store, &view(6), WRITER), Ok(None));
+            assert_eq!(claim(&store, &view(), WRITER).unwrap().unwrap().last_counters, [5]);
+            assert_eq!(claim(&store, &View::of_record(&first_record()), WRITER), Ok(None));
         }
     }
 
     #[test]
     fn a_sole_member_makes_no_claim() {
-        let alone = View::of_record(&Record { version: 7, epoch: 1, ..Record::first(layout(1, &["a"])) });
+        let alone = View::of_record(&Record { epoch: 1, ..Record::first(layout(1, &["a"])) });
         assert_eq!(claim(&MemoryStore::new(), &alone, WRITER), Ok(None));
     }
 
@@ -241,7 +241,7 @@ mod tests {
                 hints.keep(overlay, P, [NodeId(3)].into_iter(), &write, u64::MAX).unwrap()
             }),
         ] {
-            assert_eq!([4, 5].map(|last| confirms(&store, &view(7), &claim_upto(last))), [Ok(false), Ok(true)]);
+            assert_eq!([4, 5].map(|last| confirms(&store, &view(), &claim_upto(last))), [Ok(false), Ok(true)]);
         }
     }
 
@@ -250,7 +250,7 @@ mod tests {
         let own = store_after(WRITER, |replica, overlay| {
             replica.apply_delta(overlay, NOW, &delta(DOT, Vec::new()), true).unwrap()
         });
-        let claim = claim(&own, &view(7), WRITER).unwrap().unwrap();
+        let claim = claim(&own, &view(), WRITER).unwrap().unwrap();
         let missed = Dot { incarnation: PEER, counter: 1 };
         for (trimmed, watermark, expected) in [(None, 1, true), (None, 2, false), (Some(missed), 1, false)] {
             let store = store_after(PEER, |replica, overlay| {
@@ -259,16 +259,16 @@ mod tests {
                 replica.agree(overlay, P, Hlc(watermark)).unwrap();
                 replica.trim(overlay, P, &trimmed.into_iter().collect()).unwrap()
             });
-            assert_eq!(confirms(&store, &view(7), &claim), Ok(expected));
+            assert_eq!(confirms(&store, &view(), &claim), Ok(expected));
         }
     }
 
     #[test]
     fn a_member_that_cannot_be_certain_confirms_nothing() {
         let syncing = store_after(PEER, |replica, overlay| replica.begin_sync(overlay, P).unwrap());
-        assert_eq!(confirms(&syncing, &view(7), &claim_upto(5)), Ok(false));
+        assert_eq!(confirms(&syncing, &view(), &claim_upto(5)), Ok(false));
         for claim in [DotClaim { epoch: 0, ..claim_upto(5) }, DotClaim { last_counters: Vec::new(), ..claim_upto(5) }] {
-            assert_eq!(confirms(&MemoryStore::new(), &view(7), &claim), Ok(false));
+            assert_eq!(confirms(&MemoryStore::new(), &view(), &claim), Ok(false));
         }
     }
 

@@ -332,7 +332,7 @@ mod tests {
     #[test]
     fn a_start_reads_only_the_recent_end_of_a_long_log() {
         let (store, partition, key) = (MemoryStore::new(), Partition(0), Key::new("k"));
-        let replica = || Replica::latest(Incarnation(1), 1, Objects::new(0, 0));
+        let replica = || Replica::new(Incarnation(1), 1, Objects::new(0, 0));
         let now = |write: u64| Now { wall_ms: 1_800_000_000_000 + write * 100, mono_us: 0 };
         let op_id = |write| OpId::new(now(write).wall_ms, [1; 10]);
         let mut before = replica();

@@ -59,8 +59,8 @@ impl SoloView {
         let build = || {
             let members =
                 cx.view.member(cx.options.me).map(|me| Member { weight: 1, ..me.clone() }).into_iter().collect();
-            let mut record = Record::first(Layout { replicas: 1, members, ..*cx.view.layout });
-            (record.version, record.epoch, record.notified) = (cx.view.version(), 1, cx.view.notified());
+            let mut record = Record::first(Layout { replicas: 1, members, ..*cx.view.layout }).successor();
+            (record.version, record.notified) = (cx.view.version(), cx.view.notified());
             Arc::new(View::of_record(&record).all_up())
         };
         self.0.get_or_init(build).clone()

@@ -158,7 +158,6 @@ impl Shard {
         replica.planted = options.planted;
         replica.recent.divide(options.lanes);
         replica.op_id_window_ms = options.op_id_window_ms;
-        replica.cluster_version = view.version();
         replica.share = share.clone();
         let mine = |partition: &Partition| share.contains(*partition);
         replica.undo_installations(overlay, now, mine)?;
@@ -237,11 +236,6 @@ impl Shard {
     /// Returns the operations of the requests that this shard coordinates, and whether each is a repeated removal.
     pub(crate) fn waiting_operations(&mut self) -> impl Iterator<Item = (&Op, bool)> {
         self.coordinator.requests().operations()
-    }
-
-    /// Returns the earliest epoch in which one of those requests was admitted.
-    pub(crate) fn oldest_waiting_epoch(&mut self) -> Option<u64> {
-        self.coordinator.requests().oldest_epoch()
     }
 
     /// Drains the client requests that became blocked in the current batch by a transaction, a script or a flush.

@@ -227,7 +227,6 @@ impl Shard {
         handover.find_old_copies(cx);
         handoff.retry(cx);
         repair.close_idle_snapshots(cx);
-        cx.replica.delete_descending_entries(cx.overlay)?;
         Ok(())
     }
 }

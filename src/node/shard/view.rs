@@ -29,7 +29,6 @@ impl Shard {
     ) -> Result<(), StoreError> {
         let before = std::mem::replace(&mut self.view, view);
         out.epoch = self.view.epoch();
-        self.replica.cluster_version = self.view.version();
         self.coordinator.view_number += 1;
         self.coordinator.lifecycle.confirmer.note_interruption(now.mono_us);
         self.switch_expiries(now, overlay);

@@ -28,7 +28,7 @@ impl Move {
         let mut cluster =
             Cluster::configured(numbered(4, 3, 1), |id| ShardOptions { planted, ..ShardOptions::new(id) });
         cluster.ask_with(0, strict(Level::All, Level::All), put("old")).result.unwrap();
-        let first = Record { version: LATEST_VERSION, epoch: 1, ..Record::first((*cluster.view.layout).clone()) };
+        let first = Record { epoch: 1, ..Record::first((*cluster.view.layout).clone()) };
         let mut layout = first.layout.successor();
         layout.members.retain(|member| member.id != cluster.id(LEAVER));
         let mut change = Self { cluster, record: first.after(&Command::Apply(layout), |_| true).unwrap() };
@@ -140,7 +140,7 @@ fn a_tombstone_waits_for_an_absent_member_outside_the_circle() {
         let mut cluster =
             Cluster::configured(numbered(7, 3, 1), |id| ShardOptions { planted, ..ShardOptions::new(id) });
         let first = Record::first((*cluster.view.layout).clone());
-        let record = Record { version: LATEST_VERSION, epoch: 1, fallbacks: Fallbacks::Circle, ..first };
+        let record = Record { epoch: 1, fallbacks: Fallbacks::Circle, ..first };
         cluster.view = View::of_record(&record.with_absent(&[cluster.id(6)], &[])).all_up();
         cluster.isolate(Some(6));
         cluster.run(0, "k", put("deleted"));

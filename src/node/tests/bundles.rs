@@ -15,7 +15,7 @@ use crate::node::coordinator::unit::trial::Halt;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{RequestTicket, ShardOptions};
 use crate::ring::layout::Layout;
-use crate::ring::record::{Change, LATEST_VERSION, Phase, Record};
+use crate::ring::record::{Change, Phase, Record};
 use crate::ring::view::View;
 use crate::wire::bundle::{Bundle, COMMANDS_MAX, Command, Decline, Turn, Verdict, Work};
 use crate::wire::unit::{Action, Claim, Envelope, LockId, Place};
@@ -267,8 +267,7 @@ fn a_bundle_runs_in_a_layout_change_and_needs_its_level_among_both_sets_of_owner
         let mut other = layout.successor();
         other.members.retain(|member| member.id != cluster.id(1));
         let change = Some(Change { phase, other });
-        cluster.view =
-            View::of_record(&Record { version: LATEST_VERSION, epoch: 2, change, ..Record::first(layout) }).all_up();
+        cluster.view = View::of_record(&Record { epoch: 2, change, ..Record::first(layout) }).all_up();
         cluster.isolate(None);
         // The first two owners are a majority of the old layout only.
         cluster.cut.extend([(0, 2), (0, 3)].into_iter().filter(|_| is_new_owner_cut));

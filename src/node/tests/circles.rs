@@ -10,7 +10,7 @@ use crate::node::event::{Event, News};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
 use crate::ring::circle::Fallbacks;
-use crate::ring::record::{LATEST_VERSION, Record};
+use crate::ring::record::Record;
 use crate::ring::view::View;
 
 const LAST_FALLBACK: usize = 5;
@@ -19,7 +19,7 @@ const OUTSIDER: usize = 6;
 fn seven_nodes(fallbacks: Fallbacks) -> Cluster {
     let mut cluster = Cluster::of(&["z"; 7], 1);
     let first = Record::first((*cluster.view.layout).clone());
-    cluster.view = View::of_record(&Record { version: LATEST_VERSION, epoch: 1, fallbacks, ..first }).all_up();
+    cluster.view = View::of_record(&Record { epoch: 1, fallbacks, ..first }).all_up();
     cluster.isolate(None);
     cluster
 }

@@ -228,7 +228,7 @@ fn replace_disks(cluster: &mut Cluster, nodes: std::ops::Range<usize>) {
 fn with_replicas(replicas: usize) -> Cluster {
     let (mut cluster, mut members) = (Cluster::new(), layout(replicas as u8, &["n1", "n2", "n3"][..replicas]));
     members.partitions = 1;
-    cluster.view = View::of_record(&Record { version: LATEST_VERSION, epoch: 1, ..Record::first(members) }).all_up();
+    cluster.view = View::of_record(&Record { epoch: 1, ..Record::first(members) }).all_up();
     cluster.nodes = cluster.view.owners(Partition(0)).map(|id| cluster.boot(ShardOptions::new(id))).collect();
     replace_disks(&mut cluster, 0..replicas);
     cluster
@@ -368,7 +368,7 @@ fn a_recovery_resets_a_cursor_and_another_epoch_does_not() {
     let cluster = &mut Cluster::new();
     let mut consumer = Consumer::from_now(cluster);
     for (epoch, resets) in [(2, 0), (2 + crate::ring::recovery::EPOCH_LEAP, 1)] {
-        let record = Record { version: LATEST_VERSION, epoch, ..Record::first((*cluster.view.layout).clone()) };
+        let record = Record { epoch, ..Record::first((*cluster.view.layout).clone()) };
         cluster.view = View::of_record(&record).all_up();
         cluster.isolate(None);
         consumer.catch_up(cluster);

@@ -16,7 +16,7 @@ use crate::node::flush::{FlushMode, FlushOrder};
 use crate::node::io::{ShardOptions, Traffic};
 use crate::node::replica::Overlay;
 use crate::node::shard::Shard;
-use crate::ring::record::{Change, LATEST_VERSION, Phase, Record};
+use crate::ring::record::{Change, Phase, Record};
 use crate::ring::view::View;
 use crate::storage::{Space, Storage};
 use crate::wire::carriers::scan::{ScanMode, cutoff_in};
@@ -249,7 +249,7 @@ fn a_layout_change_waits_until_a_joining_node_has_the_unfinished_flushes() {
     let mut layout = other.clone();
     layout.members.retain(|member| member.id != cluster.nodes[3].0);
     let change = Some(Change { phase: Phase::Copy, other });
-    let record = Record { version: LATEST_VERSION, epoch: 2, change, ..Record::first(layout) };
+    let record = Record { epoch: 2, change, ..Record::first(layout) };
     let view = Arc::new(View::of_record(&record).all_up());
     cluster.cut.extend([(1, 3), (2, 3)]);
     (1..4).for_each(|node| cluster.deliver(node, Event::News(News::View(view.clone()))));

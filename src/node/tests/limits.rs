@@ -8,7 +8,7 @@ use crate::data::op::{Op, Reply, RequestError};
 use crate::data::sorted::{ScoreRule, SortedOp};
 use crate::data::terms::Terms;
 use crate::ring::policy::Policy;
-use crate::ring::record::{LATEST_VERSION, Record};
+use crate::ring::record::Record;
 use crate::ring::view::View;
 
 const TOO_MANY: u32 = 120_000;
@@ -59,8 +59,7 @@ fn a_removal_of_too_many_elements_is_refused_from_the_length_of_the_list() {
 fn a_large_key_under_a_policy_is_deleted_at_one_position() {
     let mut cluster = Cluster::new();
     let policies = [Policy::new(Default::default(), "k")].into();
-    let record =
-        Record { version: LATEST_VERSION, epoch: 1, policies, ..Record::first((*cluster.view.layout).clone()) };
+    let record = Record { epoch: 1, policies, ..Record::first((*cluster.view.layout).clone()) };
     cluster.view = View::of_record(&record).all_up();
     cluster.isolate(None);
     cluster.run(0, "k", push(vec!["job".into(); 5_000]));

@@ -80,8 +80,8 @@ use crate::data::op::{Condition, Key, Op, Reply, Request, Response, ScanPage, Se
 use crate::data::path::key_prefix;
 use crate::data::terms::{Proof, Terms};
 use crate::ring::layout::Layout;
-use crate::ring::record::tests::layout;
-use crate::ring::record::{LATEST_VERSION, Record};
+use crate::ring::record::Record;
+use crate::ring::record::Record;
 use crate::ring::view::View;
 use crate::storage::{self, Batch, MemoryStore, Space, Storage, StoreError, Visitor};
 use crate::wire::codec::encoded_len;

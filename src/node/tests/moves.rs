@@ -13,7 +13,7 @@ fn a_strict_write_names_the_owner_of_the_other_layout_that_it_lacks() {
         let first = Record::first((*cluster.view.layout).clone());
         let mut other = first.layout.successor();
         other.members.retain(|member| member.id != cluster.id(1));
-        let record = Record { version: LATEST_VERSION, epoch: 1, change: Some(Change { phase, other }), ..first };
+        let record = Record { epoch: 1, change: Some(Change { phase, other }), ..first };
         cluster.view = View::of_record(&record).all_up();
         cluster.isolate(Some(2));
         let strict = Consistency { owners_only: true, ..Consistency::default() };

@@ -11,7 +11,7 @@ impl Cluster {
     pub(super) fn notifying(mut self, letters: &str) -> Self {
         let (notified, first) =
             (Notified::parse(letters.as_bytes()).unwrap(), Record::first((*self.view.layout).clone()));
-        self.view = View::of_record(&Record { version: LATEST_VERSION, epoch: 1, notified, ..first }).all_up();
+        self.view = View::of_record(&Record { epoch: 1, notified, ..first }).all_up();
         self.isolate(None);
         self
     }

@@ -143,7 +143,7 @@ fn a_departing_member_waits_with_its_hints_only_for_owners_that_are_not_evicted(
         layout.members.retain(|member| member.id != departing);
         let evicted = cluster.nodes[..evicted_count].iter().map(|(id, ..)| *id).collect();
         let change = Some(Change { phase: Phase::Release, other });
-        let record = Record { version: LATEST_VERSION, epoch: 2, change, evicted, ..Record::first(layout) };
+        let record = Record { epoch: 2, change, evicted, ..Record::first(layout) };
         cluster.deliver(3, Event::News(News::View(Arc::new(View::of_record(&record).with_up(departing, true)))));
         cluster.wait(1);
         assert_eq!(cluster.nodes[3].1.progress().is_done, evicted_count == 3, "{evicted_count} owners are evicted");
@@ -161,7 +161,7 @@ fn a_sole_survivor_applies_its_hints_without_a_pause_after_each_page() {
     }
     let (survivor, mut layout) = (cluster.nodes[3].0, (*cluster.view.layout).clone());
     layout.members.retain(|member| member.id == survivor);
-    let record = Record { version: LATEST_VERSION, epoch: 2, ..Record::first(layout) };
+    let record = Record { epoch: 2, ..Record::first(layout) };
     cluster.deliver(3, Event::News(News::View(Arc::new(View::of_record(&record).with_up(survivor, true)))));
     cluster.wait(12);
     assert_eq!((cluster.nodes[3].1.status().hints, cluster.rows(3)), (0, 60));

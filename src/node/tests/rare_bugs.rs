@@ -132,8 +132,7 @@ fn no_owner_acknowledges_the_write_of_a_node_that_has_lost_its_record() {
     for planted in [InjectedBug::None, InjectedBug::StaleEpochsHeard] {
         let mut cluster = Cluster::new().with_bug_everywhere(planted);
         let first = Record::first((*cluster.view.layout).clone());
-        let view =
-            Arc::new(View::of_record(&Record { version: LATEST_VERSION, epoch: 9, settled: 8, ..first }).all_up());
+        let view = Arc::new(View::of_record(&Record { epoch: 9, settled: 8, ..first }).all_up());
         for node in [1, 2] {
             cluster.deliver(node, Event::News(News::View(view.clone())));
         }

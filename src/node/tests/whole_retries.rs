@@ -103,7 +103,7 @@ fn an_owner_fetches_the_id_of_a_write_only_after_all_its_rows() {
 #[test]
 fn a_future_owner_that_has_copied_only_the_id_of_a_write_runs_its_retry() {
     let mut cluster = Cluster { remember: true, repairs: false, ..Cluster::of(&["z"; 4], 1) };
-    let record = Record { version: LATEST_VERSION, epoch: 1, ..Record::first((*cluster.view.layout).clone()) };
+    let record = Record { epoch: 1, ..Record::first((*cluster.view.layout).clone()) };
     let mut next = record.layout.successor();
     next.members.retain(|member| member.id != cluster.nodes[2].0);
     cluster.view = View::of_record(&record.after(&Command::Apply(next), |_| true).expect("all are up")).all_up();

@@ -41,12 +41,7 @@ pub(super) fn has_one_effect(world: &World, write: &Call) -> bool {
     world.ghost.is_single(write.op_id())
         || is_stored(world, write)
             && (world.ghost.ledger.changes_of(write.op_id()).all(|change| is_acknowledged(world, write, change))
-                || !is_old(world, write)
-                    && !world.exempts(Exemption::RepeatedWrite, write, !supersedes_others(world, write)))
-}
-
-pub(super) fn is_old(world: &World, write: &Call) -> bool {
-    world.exempts(Exemption::OldVersion, write, world.ghost.ledger.is_old(write.op_id()))
+                || !world.exempts(Exemption::RepeatedWrite, write, !supersedes_others(world, write)))
 }
 
 /// Returns true if the acknowledged attempt of `write` must undo the others. A node's own repetition must, if the clocks
@@ -117,5 +112,5 @@ pub(super) fn may_drop_element(world: &World, pop: &Call) -> bool {
         Exemption::PopReplyLost,
         pop,
         pop.end == End::Unknown || ran_twice && pop.maybe && (pop.request.alike || pop.request.mixes),
-    ) || ran_twice && (is_old(world, pop) || is_lost(world, pop) || super::has_lost_copy(world, pop, pop.ended_us))
+    ) || ran_twice && (is_lost(world, pop) || super::has_lost_copy(world, pop, pop.ended_us))
 }

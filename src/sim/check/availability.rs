@@ -24,8 +24,7 @@
 //! A retry may report that it cannot find the first attempt's reply, but only while an owner, or the fallback node that
 //! coordinated that attempt, is unreachable. For example, the count of a `SADD` may be stored only on the other side of the partition, and a guess could be false. If the log has a
 //! size limit, or that fallback node is reachable but no owner is,
-//! the same holds for the list of the entries that the first attempt removed. Before cluster version 7, no node
-//! stores a reply, so the retry of an applied write may always report that.
+//! the same holds for the list of the entries that the first attempt removed.
 
 use super::super::history::Call;
 use super::super::plan::NetworkConditions;
@@ -34,7 +33,6 @@ use crate::data::consistency::Level;
 use crate::data::op::RequestError;
 use crate::data::rerun::Rerun;
 use crate::node::coordinator::{plan, rejected_elsewhere};
-use crate::ring::capability::Capability;
 use crate::sim::exemption::Exemption;
 use crate::wire::carriers::op::Decoded;
 
@@ -82,10 +80,6 @@ pub(crate) fn check(
     let misses_owner = (0..world.nodes.len()).any(|node| is_owner(node) && !reachable.contains(&node));
     let misses_coordinator = world.ghost.minted(call.op_id()).any(|(_, node)| !world.is_reachable(at, node));
     if world.exempts(Exemption::FirstReplyMissing, call, misses_coordinator && *error == RequestError::reply_lost()) {
-        return Ok(());
-    }
-    let has_unstored_reply = !view.has(Capability::StoredReplies) && world.ghost.minted(call.op_id()).next().is_some();
-    if world.exempts(Exemption::OldVersion, call, has_unstored_reply && *error == RequestError::reply_lost()) {
         return Ok(());
     }
     // A fallback node has no log: after the handoff, it keeps only the ID of a write that it coordinated.

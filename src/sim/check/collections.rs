@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::Look;
-use super::attempts::{has_one_effect, is_old};
+use super::attempts::has_one_effect;
 use super::entries::{self, Entry, Evidence, path};
 use super::sorted_sets::sorted_op;
 use crate::data::collect::CollectTree;
@@ -116,10 +116,7 @@ fn observe<'a>(read: &'a Call, path: &Path) -> Option<Observed<'a>> {
 }
 
 fn must_show<'a>(evidence: &Evidence<'a>, entry: &Entry<'a>) -> bool {
-    let may_be_expired = |copy: &&Change| {
-        evidence.may_be_expired(copy, evidence.written_ms(copy))
-            || evidence.may_be_expired(copy, 0) && is_old(evidence.look.world, entry.write)
-    };
+    let may_be_expired = |copy: &&Change| evidence.may_be_expired(copy, evidence.written_ms(copy));
     evidence.may_reflect(entry.copies[0])
         && !entry.copies.iter().any(|copy| evidence.may_be_removed(copy))
         && evidence.look.must_meet(entry.write)

@@ -11,7 +11,6 @@ use bytes::Bytes;
 
 use super::super::history::Call;
 use super::super::world::World;
-use super::attempts::is_old;
 use super::registers::overwrites;
 use super::{Look, Objects, must_have_seen};
 use crate::data::object::Object;
@@ -114,7 +113,7 @@ fn follows_by_clocks(world: &World, write: &Call, end: &Call) -> bool {
     follows(end.begun_us.max(world.ghost.last_minted_us(end.op_id())))
         && match end.op() {
             Op::SetDeadline { at_ms: Some(at_ms), .. } | Op::Set { expiry: SetExpiry::At(at_ms), .. } => {
-                follows(at_ms.saturating_sub(world.wall_at(0)) * 1_000) && !is_old(world, write)
+                follows(at_ms.saturating_sub(world.wall_at(0)) * 1_000)
             }
             _ => true,
         }

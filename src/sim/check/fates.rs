@@ -14,7 +14,7 @@
 
 use std::collections::BTreeSet;
 
-use super::attempts::{has_declined, has_one_effect, is_acknowledged, is_old, may_drop_element};
+use super::attempts::{has_declined, has_one_effect, is_acknowledged, may_drop_element};
 use super::entries::{self, Entry, Evidence, is_element, path};
 use super::inheritance::Inheritance;
 use super::{Look, Objects, is_lost};
@@ -187,14 +187,13 @@ impl<'a> Checker<'a> {
             Exemption::ConcurrentExpiry,
             write,
             any_copy(&|copy| evidence.may_be_expired(copy, evidence.written_ms(copy))),
-        ) || any_copy(&|copy| evidence.may_be_expired(copy, 0)) && is_old(world, write)
-            || is_dropped
-                && entry
-                    .copies
-                    .iter()
-                    .flat_map(|copy| evidence.removals_by_others(copy))
-                    .filter_map(|it| evidence.writer(it))
-                    .any(|pop| may_drop_element(world, pop));
+        ) || is_dropped
+            && entry
+                .copies
+                .iter()
+                .flat_map(|copy| evidence.removals_by_others(copy))
+                .filter_map(|it| evidence.writer(it))
+                .any(|pop| may_drop_element(world, pop));
         // One attempt of an `XADD` with a trim can write its entry, and another only the head.
         let has_other_rows = acknowledged.is_none()
             && Type::of_path(path(copy)) == Some(Type::Stream)

@@ -39,7 +39,7 @@ pub(crate) fn check(world: &World) -> Result<(), String> {
     let calls = world.history.calls.iter().enumerate().map(|(number, call)| (call, world.lease_end_us(number)));
     calls
         .chain(world.frontend_writes().map(|write| (write, None)))
-        .filter(|(call, _)| call.tries == 1 && !world.ghost.ledger.is_old(call.op_id()))
+        .filter(|(call, _)| call.tries == 1)
         .try_for_each(|(call, lease_end_us)| keeps_leases(world, call, lease_end_us))
 }
 

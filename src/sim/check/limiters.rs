@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use super::super::history::{Call, End};
 use super::super::world::World;
-use super::attempts::{has_one_effect, is_old};
+use super::attempts::has_one_effect;
 use super::{Objects, has_clock_leapt, has_lost_copy, is_lost};
 use crate::data::object::Object;
 use crate::data::op::{Key, Op, Reply};
@@ -42,7 +42,6 @@ pub(crate) fn check(world: &World, objects: &Objects) -> Result<(), String> {
                 || has_clock_leapt(world, to_us)
                 || is_lost(world, call)
                 || has_lost_copy(world, call, to_us)
-                || call.receipt.as_ref().is_some_and(|receipt| receipt.duplicate) && is_old(world, call)
                 || world.ghost.minted(call.op_id()).next().is_some() && !has_one_effect(world, call)
         };
         if !calls.iter().filter(|call| call.begun_us <= to_us && settled_us(world, call) >= from_us).any(is_exempt) {

@@ -59,12 +59,6 @@ pub(crate) mod streams;
 pub(crate) mod units;
 pub(crate) mod votes;
 
-// The former module name, kept so that existing programs still compile.
-#[doc(hidden)]
-pub mod endings {
-    pub use super::expiry::*;
-}
-
 /// A broken guarantee: the checker that detected it, the simulated time and a description.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {

@@ -1,7 +1,7 @@
 //! Checks that an operation ID is replicated as widely as its write: in an idle cluster, every owner stores each ID
 //! that another owner stores. Otherwise the loss of one disk would let a retry be applied a second time.
 //!
-//! IDs near the end of their window are exempt, and so are clusters at version 5, which cannot transfer IDs. So is a write
+//! IDs near the end of their window are exempt. So is a write
 //! whose coordinator, and every owner that acknowledged it, has lost data: a late hint may then give one owner the ID, after
 //! the others have got the row by read repair and have compared their IDs.
 
@@ -10,14 +10,11 @@ use super::super::world::World;
 use super::floors;
 use crate::data::id::OpId;
 use crate::node::replica::stores_operation;
-use crate::ring::capability::Capability;
 use crate::sim::exemption::Exemption;
 
 pub(crate) fn replicated(world: &World) -> Result<(), String> {
     let view = world.placement();
-    if world.exempts_event(Exemption::OldVersion, 0, !view.has(Capability::OperationSync))
-        || world.exempts_event(Exemption::WrongClock, 0, has_clock_leap(&world.plan))
-    {
+    if world.exempts_event(Exemption::WrongClock, 0, has_clock_leap(&world.plan)) {
         return Ok(());
     }
     let latest_ms = world.true_ms() + world.plan.skew_ms + 1_000;

@@ -129,13 +129,7 @@ impl Sent<'_> {
         let is_bound = || match self.level.is_serial {
             // A clock that leaps ahead expires the stored reply.
             true => !first.unchanged || !self.meets_wrong_clock(world),
-            // Replies are stored only once the cluster is finalized.
-            false => {
-                self.level.is_finalized
-                    && self.response.receipt.duplicate
-                    && !first.unchanged
-                    && world.ghost.is_single(self.call.op_id())
-            }
+            false => self.response.receipt.duplicate && !first.unchanged && world.ghost.is_single(self.call.op_id()),
         };
         (first.result != answer.result || first.proof.position != answer.proof.position) && is_bound()
     }

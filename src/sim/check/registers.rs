@@ -16,12 +16,11 @@ use super::super::history::{Call, End};
 use super::super::world::World;
 use super::entries::string_path;
 use super::sets::may_repeat;
-use super::{Look, Objects, any_view_between, has_holder_lost_data, is_intact_owner, must_have_seen};
+use super::{Look, Objects, has_holder_lost_data, is_intact_owner, must_have_seen};
 use crate::data::clock::Hlc;
 use crate::data::collect::CollectTree;
 use crate::data::consistency::Level;
 use crate::data::op::{Key, Op, Reply};
-use crate::ring::capability::Capability;
 use crate::sim::exemption::Exemption;
 
 /// Each write's timestamp is compared with those of this many preceding writes.
@@ -157,9 +156,6 @@ fn deletions_win(world: &World, key: &Key, story: &[Write]) -> Result<(), String
         let Some((stamp, latest)) = before.max_by_key(|(stamp, _)| *stamp) else { continue };
         let (asks, owners) = (deletion.request.consistency, world.fewest_owners_around(receipt.layout));
         let is_majority = [asks.read, asks.write].iter().all(|level| level.needed(owners) > owners / 2);
-        let is_old = || {
-            any_view_between(world, deletion.begun_us, deletion.ended_us, |view| !view.has(Capability::BlindDeletions))
-        };
         let has_lost_copy = || {
             stored
                 .iter()
@@ -176,7 +172,6 @@ fn deletions_win(world: &World, key: &Key, story: &[Write]) -> Result<(), String
             && (is_just_later || world.is_later_by_all_clocks(deletion.begun_us, latest.at_us))
             && !world.exempts(Exemption::AllCopiesLost, deletion, world.ghost.is_dot_lost(latest.dot))
             && !world.exempts(Exemption::CopyLost, deletion, has_lost_copy())
-            && !world.exempts(Exemption::OldVersion, deletion, is_majority && is_old())
         {
             return Err(format!("{key:?}: {deletion:?} has left the earlier value of {latest:?}"));
         }

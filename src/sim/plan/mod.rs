@@ -201,10 +201,6 @@ impl NetworkConditions {
     }
 }
 
-// The former name, kept so that existing programs still compile.
-#[doc(hidden)]
-pub use NetworkConditions as Weather;
-
 /// A complete simulator scenario: the cluster, its settings, the workload and the faults.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {

@@ -18,13 +18,10 @@ use super::order::Expectation;
 use super::streams::Stream;
 use super::workloads::{COUNTER, LEDGERS, MOVED, QUEUE, key};
 use crate::data::id::{OpId, hash64};
-use crate::ring::capability::Capability;
 use crate::sim::check::{Reader, has_holder_lost_data, is_intact_owner, may_loss_hide};
 use crate::sim::exemption::Exemption;
 use crate::sim::plan::NetworkConditions;
 use crate::sim::world::World;
-
-const LEARNING_US: u64 = 2_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Mode {
@@ -41,7 +38,7 @@ pub(super) enum Excuse {
     FaultSince(u64),
     /// Like `FaultSince`, or the cluster has a slow network or inexact clocks.
     DelaySince(u64),
-    /// A loss of data between these two simulated times can hide a write to this key, or the cluster was not finalized yet.
+    /// A loss of data between these two simulated times can hide a write to this key.
     LossBetween(String, u64, u64),
 }
 
@@ -61,7 +58,6 @@ impl Excuse {
                 let reader = if name.starts_with(&key(Mode::Plain, "")) { Reader::Strict } else { Reader::AnyMajority };
                 let mut writes = world.frontend_writes().filter(|write| write.request.key.bytes == name.as_bytes());
                 exempts(Exemption::CopyLost, writes.any(|write| may_loss_hide(world, write, reader, (from_us, to_us))))
-                    || exempts(Exemption::OldVersion, !is_finalized(world, from_us))
             }
         }
     }
@@ -141,15 +137,14 @@ impl Record {
         let may_drop_job = |op_id: &&OpId| {
             let exempts = |exemption, applies| world.exempts_event(exemption, hash64(&op_id.0), applies);
             let (first, last_us) = (world.ghost.ledger.changes_of(**op_id).next(), world.ghost.last_minted_us(**op_id));
-            exempts(Exemption::OldVersion, world.ghost.ledger.is_old(**op_id))
-                || exempts(
-                    Exemption::CopyLost,
-                    first.is_some_and(|it| {
-                        let is_intact = |node| is_intact_owner(world, node, &it.log.key, (it.at_us, last_us));
-                        has_holder_lost_data(world, &it.log.key, it.at_us, last_us)
-                            && !world.ghost.minted(**op_id).all(|(_, node)| is_intact(node))
-                    }),
-                )
+            exempts(
+                Exemption::CopyLost,
+                first.is_some_and(|it| {
+                    let is_intact = |node| is_intact_owner(world, node, &it.log.key, (it.at_us, last_us));
+                    has_holder_lost_data(world, &it.log.key, it.at_us, last_us)
+                        && !world.ghost.minted(**op_id).all(|(_, node)| is_intact(node))
+                }),
+            )
         };
         let repeated_pops = self.operations.iter().filter(ran_twice).filter(may_drop_job).count();
         let is_disturbed = |id: u64| {
@@ -189,12 +184,6 @@ impl Record {
             result.and(keys.stream.check(world, *mode)).map_err(|message| format!("{mode:?}: {message}"))
         })
     }
-}
-
-/// Returns true if every node gives the latest guarantees at this time. A member may need a moment to learn of an upgrade.
-fn is_finalized(world: &World, at_us: u64) -> bool {
-    let earlier = world.moves.as_ref().map(|moves| &moves.at(at_us.saturating_sub(LEARNING_US)).view);
-    earlier.unwrap_or(world.placement()).has(Capability::Provenance)
 }
 
 impl Keys {

@@ -18,7 +18,6 @@ use crate::data::op::{Key, Op};
 use crate::host::clock::mono_us;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime::sleep;
-use crate::ring::capability::Capability;
 use crate::sim::check::{Reader, may_loss_hide};
 use crate::sim::exemption::Exemption;
 use crate::sim::world::World;
@@ -65,7 +64,6 @@ struct Probe {
 
 #[derive(Default)]
 pub(super) struct Flushes {
-    has_cutoffs: bool,
     is_healthy: bool,
     race_violations: Vec<String>,
     probes: Vec<Probe>,
@@ -79,12 +77,11 @@ pub(super) async fn run(mut client: Client, load_us: u64, flushes: Arc<Mutex<Flu
         if !client.takes_load() {
             return;
         }
-        let has_cutoffs = lock(&flushes).has_cutoffs;
         let is_healthy = lock(&flushes).is_healthy;
-        if has_cutoffs && is_healthy && client.random.chance(500_000) {
+        if is_healthy && client.random.chance(500_000) {
             let violation = flush_races::run(&mut client, database).await;
             lock(&flushes).race_violations.extend(violation);
-        } else if has_cutoffs {
+        } else {
             let probes = flush_between_writes(&mut client, database).await;
             lock(&flushes).probes.extend(probes);
         }
@@ -195,7 +192,6 @@ impl Flushes {
     }
 
     pub fn follow(&mut self, world: &World) {
-        self.has_cutoffs = world.placement().has(Capability::Flushes);
         self.is_healthy = world.is_healthy();
     }
 
@@ -215,10 +211,6 @@ impl Flushes {
         let writes = || world.frontend_writes().filter(|call| call.request.key == key);
         let mut changes = world.ghost.ledger.changes().iter().filter(|it| it.log.key == key);
         if exempts(Exemption::Restore, world.was_restored)
-            || exempts(
-                Exemption::OldVersion,
-                writes().any(|call| *call.op() == Op::Delete || world.ghost.ledger.is_old(call.op_id())),
-            )
             || exempts(Exemption::AllCopiesLost, changes.any(|change| world.ghost.is_dot_lost(change.dot)))
         {
             return Ok(());

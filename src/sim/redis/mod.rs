@@ -30,7 +30,6 @@ use crate::data::id::hash64;
 use crate::data::op::RequestError;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime::SimulatedProcess;
-use crate::ring::capability::Capability;
 use crate::sim::check::latency::{self, Sample};
 use crate::sim::level_load::has_serial;
 use crate::sim::plan::exact::{EXACT, LARGE};
@@ -205,8 +204,8 @@ impl Redis {
             || self.frontends.values().any(Frontend::has_requests)
     }
 
-    pub fn read_final_state(&mut self, cluster_version: u16) {
-        if !self.consumer.is_finished() && Capability::Feed.is_in(cluster_version) {
+    pub fn read_final_state(&mut self) {
+        if !self.consumer.is_finished() {
             let client = self.client();
             self.clients.spawn(mirror::read_final_state(client, self.mirror.clone()));
         }

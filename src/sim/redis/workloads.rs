@@ -113,7 +113,6 @@ pub(super) async fn ask_until_answered(client: &mut Client, commands: &[String])
     loop {
         client.connect().await;
         let replies = client.pipeline(commands).await;
-        // A cluster whose upgrade was never finalized has no lists or streams.
         if replies.iter().all(|reply| reply.effect() == Effect::Applied || reply.is_error("ERR")) {
             return replies;
         }

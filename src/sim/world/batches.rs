@@ -122,7 +122,7 @@ impl World {
         let core = &mut self.nodes[at].lanes[lane].core;
         core.begin(now, has_room);
         core.shard.advance_clock(now.wall_ms * 1_000 + self.now_us % 1_000);
-        (self.ghost.ledger.wall_ms, self.ghost.ledger.version) = (now.wall_ms, core.shard.view().version());
+        self.ghost.ledger.wall_ms = now.wall_ms;
     }
 
     /// Calls `run` on a lane whose batch has begun, and returns its writes and output without committing or sending them.

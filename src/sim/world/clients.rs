@@ -9,7 +9,6 @@ use crate::data::id::OpId;
 use crate::data::op::{Key, Op, Outcome, Request, Response};
 use crate::node::coordinator::plan;
 use crate::node::event::{ClientRequest, Event as Input};
-use crate::ring::capability::Capability;
 use crate::sim::check::{availability, layouts};
 use crate::sim::history::{Call, End};
 use crate::sim::load;
@@ -35,7 +34,6 @@ impl World {
         let mut tickets = Vec::new();
         for input in inputs {
             let Input::Request(ClientRequest { ticket, request, sole, .. }) = input else { continue };
-            self.ghost.ledger.note_handled(request.op_id);
             if is_frontend_ticket(*ticket) {
                 self.excuse_if_stale(at, self.partition_of(&request.key));
                 continue;
@@ -155,9 +153,7 @@ impl World {
         let (number, client) = (self.history.calls.len(), self.clients.len());
         let mut random = [0; 10];
         random[..8].copy_from_slice(&(number as u64).to_be_bytes());
-        if self.placement().has(Capability::Terms) {
-            self.levels.note_final(number, &key);
-        }
+        self.levels.note_final(number, &key);
         let request = Request {
             timeout_us: FINAL_TIMEOUT_US,
             op_id: Some(OpId::new(self.true_ms(), random)),

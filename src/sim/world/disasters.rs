@@ -4,7 +4,6 @@
 
 use super::World;
 use crate::data::collect::CollectTree;
-use crate::ring::capability::Capability;
 use crate::ring::record::{Command, Record};
 use crate::ring::recovery::Recovery;
 use crate::sim::random::Random;
@@ -34,9 +33,8 @@ impl World {
         let (members, latest) = (self.members(), self.placement());
         let spared = *random.pick(&members);
         let known = &self.nodes[spared].placement;
-        let can_recover = known.has(Capability::Record)
-            && known.epoch() >= latest.settled().max(1)
-            && known.layout.member(self.nodes[spared].id).is_some();
+        let can_recover =
+            known.epoch() >= latest.settled().max(1) && known.layout.member(self.nodes[spared].id).is_some();
         if self.healed || spared == victim || !can_recover || !self.nodes.iter().all(|node| node.is_running()) {
             return false;
         }

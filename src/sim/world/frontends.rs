@@ -306,8 +306,7 @@ impl World {
 
     /// Reads the final state of a converged cluster through the frontends, and checks their earlier replies against it.
     pub(crate) fn check_frontends(&mut self) {
-        let version = self.placement().version();
-        self.frontends.frontends.iter_mut().for_each(|frontends| frontends.read_final_state(version));
+        self.frontends.frontends.iter_mut().for_each(|frontends| frontends.read_final_state());
         self.wake_frontends(self.now_us);
         self.await_frontends();
         let frontends = self.frontends.frontends.take().filter(|_| self.violation.is_none());

@@ -5,7 +5,6 @@ use super::events::Event;
 use crate::data::op::Op;
 use crate::data::rerun::Rerun;
 use crate::node::event::Event as Input;
-use crate::ring::capability::Capability;
 use crate::wire::transit::ClientLease;
 
 /// The longest round trip between a client and a node.
@@ -22,8 +21,7 @@ impl World {
             && !call.op().is_read()
             && *call.op() != Op::Delete
             && call.request.rerun() != Rerun::Irreversible
-            && !self.levels.is_serial(ticket)
-            && self.nodes[node].placement.has(Capability::Leases);
+            && !self.levels.is_serial(ticket);
         if is_suitable && (self.plan.is_timed() || self.load.chance(LEASED_PPM)) {
             let lease = ClientLease::new(ROUND_TRIP_US, 0);
             let until_us = self.now_us + lease.lease_us();

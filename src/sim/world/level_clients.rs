@@ -10,7 +10,6 @@ use crate::data::op::{Key, Op, Reply, Request, RequestError, Response};
 use crate::data::terms::{Proof, Terms, TermsError};
 use crate::data::token::SessionToken;
 use crate::node::policies::{self, Sources};
-use crate::ring::capability::Capability;
 use crate::ring::view::View;
 use crate::sim::check::proofs;
 use crate::sim::check::votes::Votes;
@@ -33,8 +32,6 @@ pub(crate) struct LevelCall {
     pub wish: Option<Wish>,
     /// True if the terms or a policy make the call serial.
     pub is_serial: bool,
-    /// True if every member had been finalized when the call began.
-    pub is_finalized: bool,
     /// The number of sessions that the client had ended before the call.
     pub session: u64,
     /// The time of the latest attempt.
@@ -159,8 +156,7 @@ impl World {
         terms.session = terms.session.map(|_| held.token.clone());
         let (number, is_serial) =
             (self.history.calls.len(), terms.serial.unwrap_or(self.placement().is_serial(&step.key)));
-        let is_finalized = self.all_views(|view| view.has(Capability::Terms));
-        let call = LevelCall { terms, wish, is_serial, is_finalized, session: held.session, ..LevelCall::default() };
+        let call = LevelCall { terms, wish, is_serial, session: held.session, ..LevelCall::default() };
         self.levels.calls.insert(number, call);
         self.levels.clients.insert(client, LevelClient { previous: Some(number), ..held });
         Some(step)

@@ -12,7 +12,6 @@ use crate::node::effects::Effects;
 use crate::node::event::Event as Input;
 use crate::node::lane::Lane;
 use crate::node::replica::Overlay;
-use crate::ring::capability::Capability;
 use crate::sim::cache::{Cache, CachedDisk, Usage};
 use crate::storage::{Batch, Op, Rounds, Space, Storage, StoreError};
 use crate::wire::codec;
@@ -93,8 +92,6 @@ fn starts_command(input: &Input) -> bool {
 pub(super) struct StepSize {
     inputs: usize,
     listed: usize,
-    /// The earliest epoch in which one of the lane's waiting requests was admitted.
-    admitted: Option<u64>,
 }
 
 impl StepSize {
@@ -104,16 +101,12 @@ impl StepSize {
             Input::Peer(received) => codec::encoded_len(&received.message),
             _ => 0,
         };
-        Self {
-            inputs: inputs.len(),
-            listed: inputs.iter().map(bytes).sum::<usize>() / LISTED_ROW_BYTES,
-            admitted: None,
-        }
+        Self { inputs: inputs.len(), listed: inputs.iter().map(bytes).sum::<usize>() / LISTED_ROW_BYTES }
     }
 
     /// Returns the size of the step that ends the installation of snapshots, and applies the node's own saved writes.
     pub fn of_installation() -> Self {
-        Self { inputs: 0, listed: REPLAYED_MAX, admitted: None }
+        Self { inputs: 0, listed: REPLAYED_MAX }
     }
 
     /// Adds the rows that the lane's waiting requests list. A `ZADD` reads first, so it writes its members in the step of a reply.
@@ -126,7 +119,7 @@ impl StepSize {
         };
         let replayed = if lane.shard.replay_due_us() == u64::MAX { 0 } else { REPLAYED_MAX };
         let listed = self.listed + replayed + lane.shard.waiting_operations().map(rows).sum::<usize>();
-        Self { listed, admitted: lane.shard.oldest_waiting_epoch(), ..self }
+        Self { listed, ..self }
     }
 }
 
@@ -158,13 +151,10 @@ impl World {
             self.count("sim_command_blocks_loaded", for_commands[0]);
             self.count("sim_command_blocks_awaited", for_commands[1]);
         }
-        let (StepSize { inputs, listed, admitted }, steps) = (size, size.inputs.max(1));
+        let (StepSize { inputs, listed }, steps) = (size, size.inputs.max(1));
         let replied = || out.replies.iter().map(|reply| codec::encoded_len(&reply.response.result)).sum::<usize>();
-        // A removal keeps the rules of the cluster version at which it began.
-        let began = || Some(&self.moves.as_ref()?.epochs.get(&admitted?)?.view);
         let writes_too_many = written > WRITTEN_MAX * steps + listed
-            && written > WRITTEN_MAX * steps + listed + replied() / LISTED_ROW_BYTES
-            && began().unwrap_or(self.nodes[at].lanes[lane].core.shard.view()).has(Capability::SteppedRemovals);
+            && written > WRITTEN_MAX * steps + listed + replied() / LISTED_ROW_BYTES;
         if writes_too_many || rows > READ_MAX * steps as u64 {
             self.violate("steps", format!("node {at} reads {rows} rows and writes {written} for {inputs} inputs"));
         }

@@ -125,7 +125,7 @@ mod tests {
 
     impl OneKey {
         fn new() -> Self {
-            let replica = Replica::latest(Incarnation(1), 1, Objects::new(1 << 20, 7));
+            let replica = Replica::new(Incarnation(1), 1, Objects::new(1 << 20, 7));
             Self { store: MemoryStore::new(), replica, key: Key::new("k") }
         }
 

@@ -717,7 +717,7 @@ mod tests {
     fn expiry_set_during_a_gc_scan_survives() {
         let store = MemoryStore::default();
         let mut overlay = Overlay::new(&store as &dyn Storage);
-        let mut replica = Replica::latest(Incarnation(1), 1, Objects::new(0, 0));
+        let mut replica = Replica::new(Incarnation(1), 1, Objects::new(0, 0));
         let path = Path::deadline(Generation(5));
         put(&mut replica, &mut overlay, after(0), &path, |stamp| Put::Deadline { stamp, at_ms: None });
         for number in 0..2 * STEP_MAX {
@@ -741,7 +741,7 @@ mod tests {
     fn counter_reset_is_kept_for_the_retry_window() {
         let store = MemoryStore::default();
         let mut overlay = Overlay::new(&store as &dyn Storage);
-        let mut replica = Replica::latest(Incarnation(1), 1, Objects::new(0, 0));
+        let mut replica = Replica::new(Incarnation(1), 1, Objects::new(0, 0));
         let path = Path::tally(None, Generation(0), Incarnation(1));
         // A replica that may lack operation IDs keeps resets for the whole window.
         replica.id_gaps.insert(P, u64::MAX);
@@ -764,7 +764,7 @@ mod tests {
     fn a_peer_that_lacks_only_a_repeated_reset_needs_no_full_sync() {
         let store = MemoryStore::default();
         let mut overlay = Overlay::new(&store as &dyn Storage);
-        let mut replica = Replica::latest(Incarnation(1), 1, Objects::new(0, 0));
+        let mut replica = Replica::new(Incarnation(1), 1, Objects::new(0, 0));
         let path = Path::tally(None, Generation(0), Incarnation(1));
         let (total, now) = (Decimal::from_integer(1), after(3 * replica.op_id_window_ms));
         let added = put(&mut replica, &mut overlay, after(0), &path, |_| Put::Tally { run: 0, total, added: None });

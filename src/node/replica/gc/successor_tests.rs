@@ -28,7 +28,7 @@ struct Owner<'a> {
 
 impl<'a> Owner<'a> {
     fn new(store: &'a MemoryStore, incarnation: u64) -> Self {
-        let replica = Replica::latest(Incarnation(incarnation), 1, Objects::new(0, 0));
+        let replica = Replica::new(Incarnation(incarnation), 1, Objects::new(0, 0));
         Self { replica, overlay: Overlay::new(store as &dyn Storage) }
     }
 

@@ -566,7 +566,7 @@ mod tests {
     fn a_page_is_small_unless_removals_were_searched_for_it() {
         let store = MemoryStore::default();
         let mut overlay = Overlay::new(&store as &dyn Storage);
-        let mut replica = Replica::latest(Incarnation(1), 1, Objects::new(1 << 20, 0));
+        let mut replica = Replica::new(Incarnation(1), 1, Objects::new(1 << 20, 0));
         let key = Key::new("k");
         let path = |number: u64| Path::new(Component::Member, number.to_string());
         let add =
@@ -590,7 +590,7 @@ mod tests {
     fn a_page_does_not_end_inside_a_bundle() {
         let store = MemoryStore::default();
         let mut overlay = Overlay::new(&store as &dyn Storage);
-        let mut replica = Replica::latest(Incarnation(1), 1, Objects::new(1 << 20, 0));
+        let mut replica = Replica::new(Incarnation(1), 1, Objects::new(1 << 20, 0));
         let put = Some(Put::Birth { life: Generation(0) });
         let add = Effect { path: Path::new(Component::Member, "m"), removes: Vec::new(), put };
         let mut dots = Vec::new();
@@ -614,7 +614,7 @@ mod tests {
     fn removers_are_included_and_their_search_is_bounded() {
         let store = MemoryStore::default();
         let mut overlay = Overlay::new(&store as &dyn Storage);
-        let mut replica = Replica::latest(Incarnation(1), 1, Objects::new(1 << 20, 0));
+        let mut replica = Replica::new(Incarnation(1), 1, Objects::new(1 << 20, 0));
         let (key, op_id) = (Key::new("k"), OpId::new(NOW.wall_ms, [1; 10]));
         let path = |number: u64| Path::new(Component::Member, number.to_string());
         let born = || Some(Put::Birth { life: Generation(0) });

@@ -292,7 +292,7 @@ mod tests {
     fn piece_digests_ignore_uncollected_garbage() {
         let (mine, theirs) = (store(|_| false), store(|number| number % 3 == 1));
         let (mine, theirs) = (Overlay::new(&mine as &dyn Storage), Overlay::new(&theirs as &dyn Storage));
-        let mut replica = Replica::latest(Incarnation(1), 4, Objects::new(0, 7));
+        let mut replica = Replica::new(Incarnation(1), 4, Objects::new(0, 7));
         let (mut from, mut standing, mut pieces) = (Bytes::new(), 0, 0);
         loop {
             let piece = replica.digest(&mine, P, &from, NOW_MS).unwrap();

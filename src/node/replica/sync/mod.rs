@@ -614,7 +614,7 @@ mod tests {
     fn full_sync_removes_in_bounded_batches_and_keeps_the_expiry_row() {
         let store = MemoryStore::default();
         let mut overlay = Overlay::new(&store as &dyn Storage);
-        let mut replica = Replica::latest(Incarnation(1), 1, Objects::new(0, 0));
+        let mut replica = Replica::new(Incarnation(1), 1, Objects::new(0, 0));
         let (key, generation) = (Key::new("set"), Generation(5));
         let ends = |stamp: Stamp| (Path::deadline(generation), Put::Deadline { stamp, at_ms: Some(NOW.wall_ms - 1) });
         let add = |number: usize| (Path::new(Component::Member, number.to_string()), Put::Birth { life: generation });

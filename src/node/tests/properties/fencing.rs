@@ -9,7 +9,7 @@ use crate::data::id::StoreId;
 use crate::data::op::Op;
 use crate::node::event::{Event, News};
 use crate::node::io::ShardOptions;
-use crate::ring::record::{LATEST_VERSION, Record};
+use crate::ring::record::Record;
 use crate::ring::view::View;
 use crate::wire::message::{Body, Fence};
 
@@ -31,7 +31,7 @@ impl Members {
         let mut cluster = Cluster { holds: |_| true, ..Cluster::with_layout(numbered(3, 3, 8)) };
         // The record has counted the maximum downtime, so that each shard's consent depends only on what it has seen.
         let downtimes = (0..3).map(|at| (cluster.id(at), HORIZON_S * 1_000_000)).collect();
-        let record = Record { version: LATEST_VERSION, epoch: 1, ..Record::first((*cluster.view.layout).clone()) };
+        let record = Record { epoch: 1, ..Record::first((*cluster.view.layout).clone()) };
         cluster.view = View::of_record(&record.with_downtimes(downtimes));
         let stores = vec![StoreId(1), StoreId(2), StoreId(3)];
         let mut members = Self { cluster, stores, up: [true; 3], pulls_wait: false, mute: None };

@@ -26,14 +26,15 @@ use crate::node::replica::Overlay;
 use crate::node::scheduler::SliceStep;
 use crate::node::shard::Shard;
 use crate::ring::layout::Layout;
+use crate::ring::record::Record;
 use crate::ring::record::tests::layout;
-use crate::ring::record::{LATEST_VERSION, Record};
 use crate::ring::view::View;
 use crate::sim::random::Random;
 use crate::sim::redis::node::{Frontend, Queued};
 use crate::sim::world::frontends::Process;
 use crate::storage::{self, Batch, MemoryStore, Space, Storage, StoreError, Visitor};
 use crate::wire::codec::MESSAGE_BYTES_MAX;
+use crate::wire::joined::Joined;
 use crate::wire::levels::LevelBody;
 use crate::wire::peer_frame::{MessageBatch, PeerFrame};
 
@@ -199,7 +200,7 @@ impl Cluster {
     }
 
     pub fn of_record(first: Record) -> Self {
-        let view = Arc::new(View::of_record(&Record { version: LATEST_VERSION, epoch: 1, ..first }).all_up());
+        let view = Arc::new(View::of_record(&Record { epoch: 1, ..first }).all_up());
         let now = Now { mono_us: 0, wall_ms: WALL_START_MS };
         let nodes = (0..view.layout.members.len()).map(|at| Node::start(at, &view, now)).collect();
         let (unanswered, allocations, counts, delays_us, wakes_clients, delayed) = Default::default();
@@ -423,9 +424,13 @@ impl Cluster {
         }
         for (to, batch) in frames {
             let MessageBatch { epoch, messages, .. } = self.allocations.count(|| {
-                let (count, frame) = (batch.messages.len(), PeerFrame::of(batch, LATEST_VERSION));
+                let (count, frame) = (batch.messages.len(), PeerFrame::from(batch));
+                let length = |run: &Joined| match run {
+                    Joined::Data(messages) | Joined::Levels(messages) => messages.len(),
+                    Joined::Forwards(..) | Joined::Replies(..) | Joined::Scans(_) | Joined::Digests(_) => 1,
+                };
                 self.counts.messages +=
-                    if let PeerFrame::Joined { messages, .. } = &frame { messages.len() } else { count };
+                    if let PeerFrame::Shard { runs, .. } = &frame { runs.iter().map(length).sum() } else { count };
                 let bytes = self.nodes[at].lane.encode(&frame);
                 self.counts.bytes += bytes.len();
                 PeerFrame::decode_shared(&bytes, MESSAGE_BYTES_MAX).unwrap().into_batch()

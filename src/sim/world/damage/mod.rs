@@ -6,7 +6,6 @@ use crate::data::id::Partition;
 use crate::node::damage::{Damage, has_sound_copy, partition_of};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::last_stop::StopMark;
-use crate::ring::capability::Capability;
 use crate::sim::check::{floors, rows};
 use crate::sim::random::Random;
 use crate::storage::{Batch, Space, Storage};
@@ -30,7 +29,7 @@ impl World {
         let partitions = (0..self.plan.partitions).map(Partition);
         let keys_of = |partition| floors::read(self, at, |_| Ok(rows(self, at, partition).into_keys()));
         let keys: Vec<_> = partitions.flat_map(keys_of).collect();
-        if !self.healed && !keys.is_empty() && self.placement().has(Capability::Repairs) {
+        if !self.healed && !keys.is_empty() {
             let key = random.pick(&keys).to_vec();
             self.trace.line(|| format!("{:>10} {at} gets a damaged row {key:?}", self.now_us));
             self.count("sim_checksums_broken", 1);
