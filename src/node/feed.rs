@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::feed_survey::Survey;
-use crate::data::failure::{Failure, Feature, Invalid};
+use crate::data::failure::{Failure, Invalid};
 use crate::data::id::{Namespace, NodeId, Partition, hash64};
 use crate::data::op::{RequestError, ScanPage};
 use crate::ring::recovery::EPOCH_LEAP;

@@ -43,7 +43,7 @@ pub(crate) struct Content {
 
 #[derive(Default)]
 pub(crate) struct Ledger {
-    /// The wall time  of the shard whose batch is running.
+    /// The wall time of the shard whose batch is running.
     pub wall_ms: u64,
     /// The time at which the client sent the latest attempt of each operation.
     pub sent_us: BTreeMap<OpId, u64>,

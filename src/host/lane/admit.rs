@@ -24,7 +24,6 @@ use crate::node::io::Traffic;
 use crate::node::replica::Overlay;
 use crate::storage::StoreError;
 use crate::wire::carriers::signal::QUEUE_EXPIRED;
-use crate::wire::levels::LevelBody;
 use crate::wire::message::{Body, Refusal, Ticket};
 use crate::wire::shard_message::Message;
 use crate::wire::unit::Envelope;

@@ -1,10 +1,9 @@
 //! Public wrappers for the rules in `node::types`, each of which decodes its [`Op`]. A request is planned in `write::build`.
 
-use crate::data::mutation::{Effect, Mutation};
+use crate::data::mutation::Mutation;
 use crate::data::object::Object;
 use crate::data::op::{Key, Op, Reply, Request, RequestError};
-use crate::data::path::{Component, Path};
-use crate::data::row::Row;
+use crate::data::path::Component;
 use crate::node::replica::DotAllocator;
 use crate::node::types::facts::Found;
 pub use crate::node::types::facts::{Facts, Reach};

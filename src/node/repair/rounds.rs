@@ -9,7 +9,6 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
 use crate::node::last_stop::LastStop;
 use crate::node::replica::{PartitionState, RECENT_US};
-use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::counters::PARTITIONS_CAUGHT_UP;
 use crate::wire::message::Body;

@@ -3,7 +3,6 @@
 use super::cuts::increment;
 use super::*;
 use crate::data::consistency::Level;
-use crate::data::op::RequestError;
 use crate::node::replica::RECENT_US;
 
 /// Starts a write at `all` that only the second fallback node can complete.

@@ -1,16 +1,14 @@
 //! The reply to a write travels and ends with its operation ID.
 
 use super::cuts::increment;
-use super::{Cluster, Event, put};
+use super::{Cluster, put};
 use crate::data::consistency::Consistency;
 use crate::data::id::Partition;
 use crate::data::list::{End, ListOp};
 use crate::data::op::{Condition, DeadlineCondition, Op, Reply, Request, RequestError, SetExpiry};
 use crate::data::terms::Terms;
-use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::Replica;
-use crate::node::replies::StoredReply;
 use crate::storage::Space;
 
 /// Pushes an element of `size` bytes and pops it at the first owner. Returns the pop's retry and its reply.

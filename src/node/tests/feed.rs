@@ -4,7 +4,7 @@ use super::*;
 use crate::data::failure::ErrorKind;
 use crate::data::id::{Namespace, Partition, StoreId};
 use crate::data::op::RequestError;
-use crate::node::feed::{Call, Work};
+use crate::node::feed::Call;
 use crate::wire::feed::{Changes, Query};
 use crate::wire::feed_cursor::Cursor;
 

@@ -81,7 +81,7 @@ use crate::data::path::key_prefix;
 use crate::data::terms::{Proof, Terms};
 use crate::ring::layout::Layout;
 use crate::ring::record::Record;
-use crate::ring::record::Record;
+use crate::ring::record::tests::layout;
 use crate::ring::view::View;
 use crate::storage::{self, Batch, MemoryStore, Space, Storage, StoreError, Visitor};
 use crate::wire::codec::encoded_len;
@@ -297,7 +297,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts the members of a layout , and runs no batch.
+    /// Starts the members of a layout, and runs no batch.
     fn booted(layout: Layout, options: impl Fn(NodeId) -> ShardOptions) -> Self {
         let view = view_of(layout);
         let partition = view.partition_of(b"k");

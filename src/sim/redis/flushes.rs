@@ -14,7 +14,7 @@ use super::client::{Client, Effect, Value};
 use super::flush_races;
 use super::workloads::number;
 use crate::data::id::Namespace;
-use crate::data::op::{Key, Op};
+use crate::data::op::Key;
 use crate::host::clock::mono_us;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime::sleep;

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 
 use super::step_role::StepRole;
 use crate::data::extended::{Access, Extended, Tag};
-use crate::data::failure::{Failure, Feature, Invalid};
+use crate::data::failure::{Failure, Invalid};
 use crate::data::flush::FlushOp;
 use crate::data::hyperloglog::SketchOp;
 use crate::data::list::ListOp;

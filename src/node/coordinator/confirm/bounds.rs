@@ -70,14 +70,6 @@ impl InFlightRequest {
         self.bounded.as_ref().is_some_and(|bounded| bounded.error.is_some())
     }
 
-    /// Returns true if the request may rely on a quorum read to find every write that a majority has acknowledged.
-    #[inline]
-    pub(in crate::node::coordinator) fn needs_majority_writes(&self) -> bool {
-        self.bounded.as_ref().is_some_and(|bounded| {
-            self.has_max_age() || bounded.bounds.session.as_ref().is_some_and(|token| token.floor_ms() > 0)
-        })
-    }
-
     /// Refuses a valid token that this node cannot serve, although another node may.
     pub(in crate::node::coordinator) fn check_bounds(&mut self, cx: &RequestContext) -> Result<(), RequestError> {
         let Some(token) = self.bounded.as_ref().and_then(|bounded| bounded.bounds.session.as_ref()) else {

@@ -16,7 +16,6 @@ use crate::node::effects::Effects;
 use crate::node::io::ShardOptions;
 use crate::wire::carriers::signal::DISK_FULL;
 use crate::wire::forwarding::{ForwardingBody, Relayed};
-use crate::wire::levels::LevelBody;
 use crate::wire::message::{Body, Ticket};
 
 /// The number of forwarded requests, and also of copies, that each shard remembers.

@@ -5,8 +5,6 @@
 use super::Forwarder;
 use crate::data::consistency::Level;
 use crate::data::id::{NodeId, Partition, mix64};
-use crate::data::op::Request;
-use crate::data::path::Component;
 use crate::data::rerun::Rerun;
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::lower_level::expects_lower_level;

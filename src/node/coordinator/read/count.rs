@@ -3,17 +3,13 @@
 use std::ops::ControlFlow::{Break, Continue};
 
 use super::ranges::pause;
-use crate::data::consistency::Consistency;
-use crate::data::id::{Incarnation, NodeId, Partition};
+use crate::data::id::Incarnation;
 use crate::data::op::Reply;
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::next::{Gate, Next};
-use crate::node::coordinator::owners;
-use crate::node::coordinator::quorum::Quorum;
 use crate::node::coordinator::request::InFlightRequest;
 use crate::node::replica::cache::counts::Counted;
 use crate::node::types::needs::OwnRows;
-use crate::ring::view::View;
 use crate::storage::StoreError;
 
 /// Answers a count for which the local replica suffices. Returns the request if it must read the rows instead.

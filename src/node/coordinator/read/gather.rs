@@ -34,7 +34,6 @@ use crate::node::types::facts::Reach;
 use crate::node::types::needs::{Handling, Needs};
 use crate::storage::StoreError;
 use crate::wire::carriers;
-use crate::wire::levels::LevelBody;
 use crate::wire::message::{Body, Reading, Refusal, Rows, Ticket};
 
 /// Starts a read phase, or goes on without one if the local replica suffices. `demand` holds what the request's session needs

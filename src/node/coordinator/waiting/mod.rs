@@ -147,11 +147,6 @@ impl Requests {
         self.iter().map(|running| (&running.request.op, running.is_repeated_removal()))
     }
 
-    /// Returns the earliest epoch in which a waiting request was admitted.
-    pub(crate) fn oldest_epoch(&self) -> Option<u64> {
-        self.iter().map(|running| running.epoch).min()
-    }
-
     /// Returns the tickets of the requests that `is_concerned` selects, in ascending order.
     pub(super) fn select(&self, is_concerned: impl Fn(&InFlightRequest) -> bool) -> Vec<Ticket> {
         self.parked.iter().filter(|(_, running)| is_concerned(running)).map(|(ticket, _)| *ticket).collect()

@@ -1,4 +1,4 @@
-//! Properties and scenarios of whole clusters .
+//! Properties and scenarios of whole clusters.
 //!
 //! `ops` builds common operations, and `model` is a reference model of one key. Every other file tests one topic. Nodes are
 //! numbered in the order of preference of the key `k`, so node 0 is its first owner.
