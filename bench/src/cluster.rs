@@ -128,7 +128,7 @@ impl Cluster {
         cluster.until_level().await?;
         // The resizer knows only the loopback addresses.
         if !apart {
-            Resizer::open(&data)?.finalize().await?;
+            Resizer::open(&data)?.until_founded(Duration::from_secs(60)).await?;
             cluster.until_level().await?;
         }
         Ok(cluster)

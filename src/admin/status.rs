@@ -98,7 +98,7 @@ impl ClusterStatus {
         reported.iter().filter(|(_, layout)| *layout != usual).map(|(name, _)| (*name, one)).collect()
     }
 
-    /// Returns a sentence that says what a new cluster waits for, or `None` if the cluster will not finalize itself.
+    /// Returns a sentence that says what a new cluster waits for, or `None` if all its members have met.
     pub(crate) fn founding_note(&self) -> Option<String> {
         let mut statuses = self.nodes.iter().filter_map(|(_, status)| status.as_ref().ok()).peekable();
         statuses.peek()?;

@@ -31,8 +31,6 @@ pub(crate) struct SyncBarrier {
     /// The partitions not yet known to be complete on all owners. Each value holds a key in that partition, used to
     /// query its owners, and the causal context that every owner must reach (`None` until they have first answered).
     pending: BTreeMap<Partition, (Bytes, Option<Context>)>,
-    /// True if an owner did not answer the latest request for its causal context.
-    pub is_refused: bool,
 }
 
 impl SyncBarrier {
@@ -46,7 +44,6 @@ impl SyncBarrier {
             hinting: layout.members.iter().map(|member| member.id).collect_tree(),
             view: View::new(layout.into()),
             pending,
-            is_refused: false,
         }
     }
 
@@ -87,7 +84,6 @@ impl SyncBarrier {
         for partitions in partitions.chunks(PARTITIONS_AT_ONCE) {
             let answers = join_all(partitions.iter().map(|partition| self.ask_owners(client, *partition))).await;
             for (partition, contexts) in partitions.iter().zip(answers) {
-                self.is_refused = contexts.is_none();
                 let Some(contexts) = contexts else { return false };
                 self.take_contexts(*partition, &contexts);
             }

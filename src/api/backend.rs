@@ -17,9 +17,7 @@ use crate::host::reply::{HungUp, Reply};
 use crate::host::stall_detector::Absence;
 use crate::node::availability::PartitionNodes;
 use crate::node::injected_bugs::InjectedBug;
-use crate::ring::capability::Capability;
 use crate::ring::layout::Layout;
-use crate::ring::record::{OUTCOMES_VERSION, PROVENANCE_VERSION};
 use crate::ring::view::View;
 use crate::wire::status::NodeStatus;
 
@@ -119,24 +117,6 @@ pub trait Backend: Clone + Send + Sync + 'static {
         self.as_handle().map_or_else(|| Access::standalone(&[]), |node| node.access().clone())
     }
 
-    /// See [`StepExecutor::stores_replies`].
-    #[doc(hidden)]
-    fn stores_replies(&self) -> bool {
-        self.member().is_some_and(|node| node.view().has(Capability::StoredReplies))
-    }
-
-    /// Returns true if every member knows the operations of cluster version 8.
-    #[doc(hidden)]
-    fn has_version_8(&self) -> bool {
-        self.member().is_some_and(|node| node.view().version() >= OUTCOMES_VERSION)
-    }
-
-    /// Returns true if every member knows the operations and scans of cluster version 9.
-    #[doc(hidden)]
-    fn has_version_9(&self) -> bool {
-        self.member().is_some_and(|node| node.view().version() >= PROVENANCE_VERSION)
-    }
-
     /// Returns true if this backend runs the writes to `key` as serial commands.
     #[doc(hidden)]
     fn is_serial(&self, key: &Key) -> bool {
@@ -162,19 +142,6 @@ pub trait Backend: Clone + Send + Sync + 'static {
     fn random_u64(&self) -> u64;
 }
 
-/// Asks a backend for a capability. The released methods of [`Backend`] can name only whole versions.
-pub(crate) trait Capabilities: Backend {
-    fn has(&self, capability: Capability) -> bool {
-        match capability.version() {
-            OUTCOMES_VERSION => self.has_version_8(),
-            PROVENANCE_VERSION => self.has_version_9(),
-            _ => self.member().is_some_and(|node| node.view().has(capability)),
-        }
-    }
-}
-
-impl<B: Backend> Capabilities for B {}
-
 /// Adapts a backend to [`StepExecutor`] for one client: submits the client's requests, including each step of a paged
 /// delete, and reports whether the client has disconnected.
 pub struct Through<'a, B> {
@@ -193,14 +160,6 @@ impl<B: Backend> StepExecutor for Through<'_, B> {
 
     fn is_given_up(&self) -> bool {
         self.hung_up.has_begun()
-    }
-
-    fn stores_replies(&self) -> bool {
-        self.door.stores_replies()
-    }
-
-    fn spares_entries(&self) -> bool {
-        self.door.has(Capability::Provenance)
     }
 }
 

@@ -99,9 +99,6 @@ erase! {
     fn node(&self) -> Option<&dyn Member>;
     fn holds_keys(&self) -> bool;
     fn access(&self) -> Access;
-    fn stores_replies(&self) -> bool;
-    fn has_version_8(&self) -> bool;
-    fn has_version_9(&self) -> bool;
     fn is_serial(&self, key: &Key) -> bool;
     fn me(&self) -> NodeId;
     fn wall_ms(&self) -> u64;

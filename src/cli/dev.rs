@@ -49,9 +49,9 @@ pub(super) async fn run_with(args: DevArgs, overrides: Vec<String>) -> Result<Ex
     demo_marker::remove(&args.data)?;
     let start = async {
         cluster.start_all(args.ready_timeout).await?;
-        // A new cluster has no older release to roll back to, so it gets every feature at once.
+        // The first commands may need the record that the members of a new cluster agree on.
         if is_new {
-            Resizer::open(&args.data)?.finalize_everywhere(args.ready_timeout).await?;
+            Resizer::open(&args.data)?.until_founded(args.ready_timeout).await?;
         }
         Ok::<(), CliError>(())
     };

@@ -14,7 +14,6 @@ use crate::admin::certificates::admin_identity;
 use crate::data::acl::rules::Rule;
 use crate::net::admin::{AdminClient, AdminError};
 use crate::net::secret;
-use crate::ring::capability::Capability;
 use crate::wire::admin::{AdminReply, AdminRequest};
 use crate::wire::users::{UsersReply, UsersRequest};
 
@@ -81,9 +80,6 @@ impl Member {
         let (client, mut causes) = (client.map_err(|error| CliError::failed(error.to_string()))?, String::new());
         for address in args.connect.clone() {
             let cause = match client.call(&address, AdminRequest::Status, args.timeout).await {
-                Ok(AdminReply::Status(status)) if !Capability::CommandRules.is_in(status.version_max) => {
-                    "its release manages users only with the Redis command ACL".to_owned()
-                }
                 Ok(AdminReply::Status(status)) if !status.record.is_active(status.member.id) => {
                     "it is not a member".to_owned()
                 }

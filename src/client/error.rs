@@ -140,19 +140,6 @@ impl ClientError {
         self.refusal().map(Failure::of)
     }
 
-    /// Returns true if a call on a list, a sorted set or a HyperLogLog failed because the cluster is older than that type. A
-    /// node that cannot decode the operation reports it as malformed, or as a write with a bad context.
-    pub(crate) fn is_unknown_type(&self) -> bool {
-        matches!(
-            self.failure(),
-            Some(
-                Failure::NotFinalized(_)
-                    | Failure::Invalid(Invalid::Malformed)
-                    | Failure::Request(RequestError::BadContext)
-            )
-        )
-    }
-
     /// Returns true if the same call may succeed later.
     pub fn retryable(&self) -> bool {
         match self {

@@ -26,7 +26,7 @@ pub struct Feed {
 
 impl Client {
     /// Follows the changes in this client's namespace after `cursor`, which is a [`Changes::cursor`], `"$"` to start at the
-    /// first page, or `"0"` to list all keys first. Needs cluster version 9.
+    /// first page, or `"0"` to list all keys first.
     pub fn changes(&self, cursor: impl Into<String>) -> Feed {
         let query = Query { namespace: self.settings.namespace, ..Query::new(cursor, 0) };
         Feed { client: self.clone(), query, block: Duration::ZERO }

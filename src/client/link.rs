@@ -20,7 +20,6 @@ use super::lease::Leases;
 use super::messages::{Outgoing, Received};
 use crate::data::op::{RequestError, Response};
 use crate::net::entropy;
-use crate::ring::capability::Capability;
 use crate::ring::record::FIRST_VERSION;
 use crate::wire::carriers::signal::Signal;
 use crate::wire::client::{ClientMessage, ClientMessageV7, ServerMessage};

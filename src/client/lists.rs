@@ -1,4 +1,4 @@
-//! The client's calls for lists. They need a cluster at version 7.
+//! The client's calls for lists.
 
 use bytes::Bytes;
 

@@ -6,7 +6,6 @@ use bytes::Bytes;
 
 use crate::data::op::Response;
 use crate::data::terms::{Proof, TermsError};
-use crate::ring::capability::Capability;
 use crate::wire::client::{ClientMessage, ClientMessageV7, ClientTerms, Fitness, ServerMessage, ServerMessageV7};
 use crate::wire::codec::{self, DecodeError};
 use crate::wire::feed::Query;

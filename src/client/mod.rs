@@ -57,7 +57,6 @@ mod terms;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -130,8 +129,6 @@ struct Guide;
 pub struct Client {
     calls: Arc<Calls>,
     settings: CallSettings,
-    /// True once a node has reported a cluster version that allows namespaces.
-    has_namespaces: Arc<AtomicBool>,
     session: Option<Arc<Mutex<SessionToken>>>,
     /// The string that a key must hold for a write to apply.
     expected: Option<Bytes>,
@@ -193,7 +190,7 @@ impl Client {
             own: Choices::implied(options.consistency),
         };
         let calls = Calls::connect(transport, options).await?;
-        Ok(Self { calls, settings, has_namespaces: Arc::default(), session: None, expected: None })
+        Ok(Self { calls, settings, session: None, expected: None })
     }
 
     /// Closes the connections of this client and all its clones, failing calls in flight. Dropping the last clone does
@@ -286,7 +283,6 @@ impl Client {
         let name = if op.is_read() {
             None
         } else {
-            self.check_namespace().await?;
             Some(self.settings.name.unwrap_or_else(|| CallOpId { op_id: self.next_op_id(), fresh: true }))
         };
         let mut request = Request {
@@ -608,10 +604,7 @@ impl Client {
             Some(namespace) => scan.in_namespace(namespace),
             None => scan.in_every_namespace(),
         };
-        let mut page = self.calls.scan(scan.clone(), self.settings.timeout).await?;
-        // A node of the first release ignores the selection.
-        page.keys.retain(|(key, _)| scan.selects(key));
-        Ok(page)
+        self.calls.scan(scan, self.settings.timeout).await
     }
 
     /// Returns a key's slot, partition, owners and fallback nodes.

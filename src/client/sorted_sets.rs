@@ -1,4 +1,4 @@
-//! The client's calls for sorted sets and HyperLogLogs. They need a cluster at version 6.
+//! The client's calls for sorted sets and HyperLogLogs.
 
 use super::{Answer, Client, ClientError, Page, boolean, copy, expect, integer, list};
 use crate::data::hyperloglog::{Sketch, SketchOp};

@@ -128,8 +128,15 @@ pub enum TermsError {
     #[error("{0}")]
     Conflict(String),
     /// The cluster's upgrade has not been finalized.
-    #[error("SERIAL, MAXAGE and SESSION need cluster version 7; run `tidewater upgrade finalize`")]
+    #[error("the request needs a later cluster version; run `tidewater upgrade finalize`")]
     NotFinalized,
+}
+
+impl TermsError {
+    /// Returns the error of a frontend whose backend is no member of a cluster.
+    pub(crate) fn without_cluster() -> Self {
+        Self::Conflict("SERIAL, MAXAGE and SESSION need a cluster".into())
+    }
 }
 
 impl From<TermsError> for RequestError {

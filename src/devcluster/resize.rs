@@ -16,8 +16,7 @@ use crate::admin::layout::{ChangeError, ChangeProgress, Edit, MemberEdit, Nodes,
 use crate::admin::lock::FolderLock;
 use crate::data::id::NodeId;
 use crate::net::entropy;
-use crate::ring::capability::Capability;
-use crate::ring::record::{CommandError, LATEST_VERSION};
+use crate::ring::record::CommandError;
 
 /// The time allowed for one node to answer one request.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -70,37 +69,24 @@ impl Resizer {
         Ok(Self { data: data.to_owned(), plan, roster, operator, _lock: lock })
     }
 
-    /// Raises the cluster version if that is necessary for a layout change.
-    pub async fn finalize(&mut self) -> Result<(), CliError> {
-        let survey = self.survey().await?;
-        Ok(self.operator.finalize(&survey).await?)
-    }
-
-    /// Raises the cluster version like [`Self::finalize`] until every node uses it, for up to `timeout`. Nodes that are
-    /// ready may have no links to each other yet, so every failure is retried, and the last one is returned.
-    pub(crate) async fn finalize_everywhere(&mut self, timeout: Duration) -> Result<(), CliError> {
+    /// Waits up to `timeout` until every member has a record on which all have voted. Nodes that are ready may have no
+    /// links to each other yet, so every failure is retried, and the last one is returned.
+    pub async fn until_founded(&mut self, timeout: Duration) -> Result<(), CliError> {
         let until = entropy::instant() + timeout;
         loop {
-            match self.try_finalize_everywhere().await {
+            match self.check_founded().await {
                 Err(_) if entropy::instant() < until => tokio::time::sleep(POLL).await,
                 result => return result,
             }
         }
     }
 
-    async fn try_finalize_everywhere(&mut self) -> Result<(), CliError> {
+    async fn check_founded(&mut self) -> Result<(), CliError> {
         let survey = self.survey().await?;
-        let has_version = |member| survey.status(member).is_some_and(|node| node.record.version == LATEST_VERSION);
-        if survey.record.active().all(has_version) {
-            return Ok(());
-        }
-        self.operator.finalize(&survey).await?;
-        Err(CliError::failed("not every node has adopted the new cluster version in time"))
-    }
-
-    /// Finalizes a cluster whose version has a fixed layout. A cluster at a later version keeps its option to roll back.
-    async fn allow_layout_changes(&self, survey: &Survey) -> Result<(), ChangeError> {
-        if !survey.record.has(Capability::Record) { self.operator.finalize(survey).await } else { Ok(()) }
+        survey.check_founded()?;
+        let has_record = |member| survey.status(member).is_some_and(|node| node.record.epoch > 0);
+        let is_founded = survey.record.active().all(has_record);
+        is_founded.then_some(()).ok_or_else(|| CliError::failed("not every node has joined the new cluster in time"))
     }
 
     /// Creates the certificate and the settings of a node that is to join. The caller must start the node.
@@ -132,7 +118,6 @@ impl Resizer {
             Some(entry) => LocalNode::new(&self.data, entry),
             None => {
                 check_all_up(&survey)?;
-                self.allow_layout_changes(&survey).await?;
                 self.create_node()?
             }
         };
@@ -194,7 +179,6 @@ impl Resizer {
         };
         if !addresses.is_empty() || !names.is_empty() {
             resized.replicas = self.roster.replicas_for(layout.replicas, layout.members.len(), members);
-            self.allow_layout_changes(&survey).await?;
             let survey = self.operator.until_stable(None, |_, _| ()).await?;
             let add = self.operator.joiners(&survey, &addresses, &MemberEdit::default()).await?;
             let edit = Edit { add, remove: names, set: None, replicas: Some(resized.replicas) };
@@ -274,7 +258,7 @@ mod tests {
     use crate::host::Host;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn finalization_outlasts_a_member_that_does_not_answer_at_first() {
+    async fn the_wait_for_a_new_cluster_outlasts_a_member_that_does_not_answer_at_first() {
         let folder = tempfile::tempdir().unwrap();
         let is_free = |port: u16| UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
         let quic_port = (21_000..22_000).find(|port| is_free(*port) && is_free(port + 1));
@@ -290,10 +274,10 @@ mod tests {
             tokio::time::sleep(TIMEOUT + Duration::from_millis(500)).await;
             start(&cluster.nodes()[1]).await
         };
-        let (finalized, second) = tokio::join!(resizer.finalize_everywhere(Duration::from_secs(60)), late);
-        finalized.unwrap();
+        let (founded, second) = tokio::join!(resizer.until_founded(Duration::from_secs(60)), late);
+        founded.unwrap();
         for host in [first, second] {
-            assert_eq!(host.handle().view().version(), LATEST_VERSION);
+            assert!(host.handle().view().is_founded());
             host.stop().await.unwrap();
         }
     }

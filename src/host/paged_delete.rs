@@ -17,7 +17,6 @@ use crate::data::op::{Op, Reply, Request, RequestError, Response};
 use crate::data::step::StepOp;
 use crate::host::clock;
 use crate::host::handle::Handle;
-use crate::ring::capability::Capability;
 use crate::wire::carriers::op::finish_delete;
 use crate::wire::message::{Collection, STEP_ROWS};
 
@@ -35,18 +34,6 @@ pub trait StepExecutor: Sync {
     fn is_given_up(&self) -> bool {
         false
     }
-
-    /// Returns true if the cluster stores the replies to writes for their retries, as it does from version 7.
-    #[doc(hidden)]
-    fn stores_replies(&self) -> bool {
-        false
-    }
-
-    /// Returns true if the cluster has reached version 9, whose nodes can remove a page except for one entry.
-    #[doc(hidden)]
-    fn spares_entries(&self) -> bool {
-        false
-    }
 }
 
 impl StepExecutor for Handle {
@@ -57,14 +44,6 @@ impl StepExecutor for Handle {
 
     fn step_id(&self) -> OpId {
         self.op_id()
-    }
-
-    fn stores_replies(&self) -> bool {
-        self.view().has(Capability::StoredReplies)
-    }
-
-    fn spares_entries(&self) -> bool {
-        self.view().has(Capability::Provenance)
     }
 }
 
@@ -83,7 +62,7 @@ pub async fn delete(steps: &impl StepExecutor, request: Request, until_us: u64) 
     let fresh = request.fresh && !progress.any;
     let op = match progress.spared.take() {
         Some((part, name)) => StepOp::RemoveLast { part, name }.into_op(),
-        None if progress.any && steps.stores_replies() => finish_delete(),
+        None if progress.any => finish_delete(),
         None => Op::DeleteRest,
     };
     let last = progress.step(steps, Request { op, fresh, ..request }).await;
@@ -125,7 +104,7 @@ impl Progress {
         let with_new_id =
             |op| Request { op, op_id: Some(steps.step_id()), fresh: true, remember: false, ..request.clone() };
         while let Some(start) = from {
-            let spares = self.spared.is_none() && request.remember && steps.spares_entries();
+            let spares = self.spared.is_none() && request.remember;
             let op = match of {
                 _ if spares => StepOp::RemoveAllButOne { part, from: start, limit }.into_op(),
                 Collection::Members => Op::SetPageRemove { from: start, limit },
@@ -200,10 +179,6 @@ mod tests {
 
         fn step_id(&self) -> OpId {
             OpId::new(1, [1; 10])
-        }
-
-        fn spares_entries(&self) -> bool {
-            true
         }
     }
 

@@ -22,7 +22,6 @@ pub use crate::host::shared::TrafficCounts;
 use crate::net::link::{CloseCode, Link};
 use crate::net::tls::Role;
 use crate::node::event::News;
-use crate::ring::capability::Capability;
 use crate::ring::lanes::LaneMap;
 use crate::wire::admin::AdminFrame;
 use crate::wire::client::{ClientMessage, ClientMessageV7, ServerMessage};

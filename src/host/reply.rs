@@ -16,7 +16,6 @@ use crate::data::op::{self, Request, RequestError, Response, ScanPage};
 use crate::data::terms::{Proof, Terms, UnitAction};
 use crate::net::link::{Link, SendError};
 use crate::node::coordinator::AWAITED_US;
-use crate::ring::capability::Capability;
 use crate::wire::carriers::scan::feed_page;
 use crate::wire::client::{Fitness, ServerMessage, ServerMessageV7};
 use crate::wire::codec;

@@ -105,14 +105,6 @@ impl StepExecutor for StepsWithTerms<'_> {
     fn is_given_up(&self) -> bool {
         self.hung_up.has_begun()
     }
-
-    fn stores_replies(&self) -> bool {
-        self.handle.stores_replies()
-    }
-
-    fn spares_entries(&self) -> bool {
-        self.handle.spares_entries()
-    }
 }
 
 /// Passes the `response` to a delete on to its `requester`. If the key was too large, a new task first deletes it page by

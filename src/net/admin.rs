@@ -12,7 +12,6 @@ use super::endpoint::{Endpoint, NetError};
 use super::link::{CloseCode, Link, LinkEnd, Sink};
 use super::options::NetOptions;
 use super::tls::Identity;
-use crate::ring::capability::Capability;
 use crate::ring::layout::Member;
 use crate::wire::admin::{AdminFrame, AdminReply, AdminRequest};
 use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
@@ -60,9 +59,6 @@ impl AdminClient {
     ) -> Result<AdminReply, AdminError> {
         let (sender, mut replies) = mpsc::channel(1);
         let link = CloseOnDrop(self.0.dial_any(address, Arc::new(ReplySink(sender))).await?);
-        if !link.0.protocol().has(Capability::Record) {
-            return Err(AdminError::OldRelease { name: link.0.peer().name().to_owned(), address: address.to_owned() });
-        }
         let no_reply = |why: String| AdminError::NoReply { address: address.to_owned(), why };
         let frame = codec::encode_v6(&AdminFrame::Request { ticket: 0, request });
         link.0.send(Class::Foreground, &frame).map_err(|error| no_reply(error.to_string()))?;

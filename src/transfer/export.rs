@@ -283,7 +283,7 @@ async fn add_hidden_types(
         }
         match queue.run(move || holds(client, key, kind)).await {
             Ok(is_held) => kinds.extend(is_held.then_some(kind)),
-            Err(error) if is_wrong_type(&error) || error.is_unknown_type() => {}
+            Err(error) if is_wrong_type(&error) => {}
             Err(error) => return Err(error),
         }
     }

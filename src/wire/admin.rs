@@ -1,5 +1,5 @@
 //! The messages with which the command line inspects and changes the cluster record (the agreed layout and protocol
-//! version). They need protocol version 6.
+//! version).
 //!
 //! Like all messages, they are encoded by position: a later release may only append variants.
 
@@ -38,17 +38,17 @@ pub(crate) enum AdminRequest {
     /// Carries out a command, and replies when its outcome is known. This needs an admin certificate.
     Run(Command),
     Backup(BackupRequest),
-    /// Lists or changes users. This needs an admin certificate, and a node that supports cluster version 7.
+    /// Lists or changes users. This needs an admin certificate.
     Users(UsersRequest),
-    /// Asks whether the node holds no dot beyond the claim. This needs a node certificate and cluster version 7.
+    /// Asks whether the node holds no dot beyond the claim. This needs a node certificate.
     ConfirmDots(DotClaim),
-    /// Asks for the members for which the node stores hints. This needs a client link of version 7.
+    /// Asks for the members for which the node stores hints.
     Hints,
-    /// Asks whether the sender's store has a successor. This needs a node certificate and cluster version 9.
+    /// Asks whether the sender's store has a successor. This needs a node certificate.
     Successor(StoreId),
-    /// Asks for the ID of the node's store. This needs a node that supports cluster version 10.
+    /// Asks for the ID of the node's store.
     Store,
-    /// Asks which of these partitions the node can supply. This needs a node certificate and cluster version 10.
+    /// Asks which of these partitions the node can supply. This needs a node certificate.
     CheckCopies(Vec<Partition>),
 }
 
@@ -70,7 +70,7 @@ pub(crate) struct DotClaim {
     pub incarnation: Incarnation,
     /// For each partition, the counter of the last allocated dot, or 0 if there is none.
     pub last_counters: Vec<u64>,
-    /// The node's causal context of each partition in which it has applied such a dot, in the encoding of version 7.
+    /// The node's causal context of each partition in which it has applied such a dot, encoded as intervals.
     pub contexts: Vec<(Partition, Bytes)>,
 }
 

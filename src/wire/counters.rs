@@ -148,7 +148,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     (CIRCLES, "1 if each partition has only as many fallback nodes as owners"),
     (EPOCH, "epoch of the cluster record, which rises with every layout command and every phase of a change"),
     (FOUNDING, "1 while this node belongs to a new cluster that waits for its members"),
-    (CLUSTER_VERSION, "cluster version: 5 until an upgrade is finalized"),
+    (CLUSTER_VERSION, "cluster version, which rises when an upgrade is finalized"),
     (CLUSTER_VERSION_MAX, "newest cluster version that this node's program supports"),
     ("commit_steps_total", "records written to or deleted from the store"),
     ("commits_total", "batches committed to the store"),

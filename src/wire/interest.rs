@@ -1,4 +1,4 @@
-//! A summary of the channels that have subscribers on one node. It needs a link of version 8.
+//! A summary of the channels that have subscribers on one node.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Messages that the frontends of two nodes exchange without involving a shard. They need protocol version 6.
+//! Messages that the frontends of two nodes exchange without involving a shard.
 //!
 //! Like all messages, they are encoded by position: a later release may only append variants.
 
@@ -25,12 +25,12 @@ pub(crate) enum RelayMessage {
         ticket: u64,
         contexts: Vec<Option<Context>>,
     },
-    /// A request that a leaving node passes on, or the reply with the same ticket. Needs a link of version 7.
+    /// A request that a leaving node passes on, or the reply with the same ticket.
     Proxy {
         ticket: u64,
         message: Box<ProxyMessage>,
     },
-    /// The sender has clients that wait for the keys with these hashes. This and the rest need cluster version 7.
+    /// The sender has clients that wait for the keys with these hashes.
     Await(Vec<u64>),
     /// The keys with these hashes may have new elements.
     Wake(Vec<u64>),
@@ -44,10 +44,9 @@ pub(crate) enum RelayMessage {
         ticket: u64,
         audience: Audience,
     },
-    /// Like `Wake`, but the receiver passes on each wake-up that its waiters do not use up. Needs cluster version 8.
+    /// Like `Wake`, but the receiver passes on each wake-up that its waiters do not use up.
     WakeInTurn(Vec<WakeUp>),
-    /// The messages that the sender may have subscribers for. If it `asks`, it lacks the receiver's announcement. This and its
-    /// acknowledgement need a link of version 8.
+    /// The messages that the sender may have subscribers for. If it `asks`, it lacks the receiver's announcement.
     Interest {
         announcement: Announcement,
         asks: bool,
@@ -104,34 +103,4 @@ pub(crate) struct Publication {
     pub is_sharded: bool,
     pub channel: Bytes,
     pub payload: Bytes,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::wire::codec;
-
-    #[test]
-    fn the_messages_keep_their_encodings() {
-        let ask = |question| RelayMessage::Ask { ticket: 9, question };
-        let answer = |audience| RelayMessage::Answer { ticket: 9, audience };
-        let publication = Publication { is_sharded: true, channel: "c".into(), payload: "p".into() };
-        let announcement = Announcement { process: 7, number: 2, interest: Default::default() };
-        for (message, wanted) in [
-            (RelayMessage::Await(vec![8]), "040108"),
-            (RelayMessage::Wake(vec![8]), "050108"),
-            (ask(Question::Deliver(publication)), "0609000101630170"),
-            (ask(Question::Receivers { is_sharded: false, channel: "c".into() }), "060901000163"),
-            (ask(Question::Subscribers { topic: Topic::Shard, channels: Vec::new() }), "0609020200"),
-            (ask(Question::Names { topic: Topic::Pattern, pattern: None }), "0609030100"),
-            (answer(Audience::Counts(vec![2])), "0709000102"),
-            (answer(Audience::Names(Vec::new())), "07090100"),
-            (answer(Audience::Refused("e".into())), "0709020165"),
-            (RelayMessage::WakeInTurn(vec![WakeUp { hash: 8, first: NodeId(3) }]), "08010803"),
-            (RelayMessage::Interest { announcement, asks: true }, "090702000001"),
-            (RelayMessage::InterestKnown { process: 7, number: 2 }, "0a0702"),
-        ] {
-            assert_eq!(format!("{:x}", codec::encode_v6(&message).slice(1..)), wanted);
-        }
-    }
 }

@@ -33,7 +33,7 @@ pub(crate) const CIRCLES: &str = "cluster_circles";
 pub(crate) const EPOCH: &str = "cluster_epoch";
 /// The protocol version that the cluster has agreed on, as far as the node knows.
 pub(crate) const CLUSTER_VERSION: &str = "cluster_version";
-/// The newest cluster version that the node's program supports. Nodes of the first release do not report it.
+/// The newest cluster version that the node's program supports.
 pub(crate) const CLUSTER_VERSION_MAX: &str = "cluster_version_max";
 /// The position of the current phase of a layout change, counted from 1, or 0 if no change is in progress.
 pub(crate) const PHASE: &str = "layout_phase";

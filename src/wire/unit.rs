@@ -1,7 +1,6 @@
 //! The requests with which a transaction or a script (a *unit*) locks its keys, runs its commands and unlocks the keys.
 //!
-//! Each travels as an ordinary [`Request`](crate::data::op::Request) whose operation is an [`Envelope`]. Nodes of the
-//! first release cannot open one, so envelopes need cluster version 6, and the actions from `Lock` on need version 7.
+//! Each travels as an ordinary [`Request`](crate::data::op::Request) whose operation is an [`Envelope`].
 //! The types are encoded by position.
 
 use bytes::Bytes;
@@ -73,7 +72,7 @@ pub(crate) enum Action {
     Context { node: NodeId },
     /// Returns true if the owner `node` may have applied a write to the key that the encoded context `since` lacks.
     Changed { node: NodeId, since: Bytes },
-    /// Like `Lock`, and has the owner confirm its copy of the key. Needs cluster version 8.
+    /// Like `Lock`, and has the owner confirm its copy of the key.
     LockAndConfirm { unit: u64, claim: Claim, waited_us: u64, wait_us: u64 },
     /// Only a node of protocol 8 sends this. The owner declines it, and that node then sends `Run`.
     Step { lock_id: LockId, place: Place, is_last: bool, is_timed: bool },
@@ -81,18 +80,17 @@ pub(crate) enum Action {
     Defer(LockId),
     /// Only a node of protocol 8 sends this, for writes that an earlier process of the owner has deferred. It fails.
     Settle { lock_id: LockId, writes: u32 },
-    /// Announces a bundle to the owner that would grant a lock. The receipt names that owner. Needs cluster version 8.
+    /// Announces a bundle to the owner that would grant a lock. The receipt names that owner.
     Prepare { unit: u64 },
     /// Only a node of protocol 8 sends this. The owner declines it, and that node then sends `LockAndConfirm`.
     Take { lock_id: LockId, place: Place, waited_us: u64 },
-    /// The reply is a `Verdict`. This action and the following ones need cluster version 9.
+    /// The reply is a `Verdict`.
     Bundle(Box<Bundle>),
     /// Queues a transaction for the key's lock, and returns the owner's stamp as an integer. Returns false if the key stays busy.
     Propose { unit: u64 },
     /// Reports the highest of the stamps that the owners have proposed.
     Stamp { lock_id: LockId, stamp: u64 },
-    /// Like `Lock`, at the owner that the ID names, so that this owner coordinates no other request for the key either. Needs cluster
-    /// version 10.
+    /// Like `Lock`, at the owner that the ID names, so that this owner coordinates no other request for the key either.
     Hold(LockId),
 }
 

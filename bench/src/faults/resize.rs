@@ -43,9 +43,9 @@ pub struct Resizes {
 }
 
 impl Resizes {
-    /// Finalizes the cluster's version, so that the healthy periods and the changes use the same protocol.
+    /// Waits until the cluster can change its layout.
     pub async fn prepare(local: &Cluster, world: Arc<World>, connector: Connector) -> Outcome<Self> {
-        Resizer::open(&local.data())?.finalize().await?;
+        Resizer::open(&local.data())?.until_founded(std::time::Duration::from_secs(60)).await?;
         Ok(Self { world, connector, running: None, finished: Vec::new() })
     }
 

@@ -17,9 +17,11 @@ pub(crate) enum ChangeError {
          HOST:PORT."
     )]
     NoAnswer(String),
-    #[error("the nodes run a release with a fixed layout; upgrade each of them, then run `tidewater upgrade finalize`")]
-    FirstRelease,
-    /// The cluster is at its first version, and cannot be finalized while these members are down.
+    #[error(
+        "the nodes wait to find or found their cluster; check that UDP passes between them, and repeat the command"
+    )]
+    NotFounded,
+    /// The cluster's first vote needs these members, which are down.
     #[error(
         "the cluster waits for {}; a new cluster enables this command by itself once all its members run, and \
          `tidewater layout recover` gives up those that never will",
@@ -76,7 +78,7 @@ pub(crate) enum ChangeError {
     #[error("every member answers, so there is nothing to recover; `tidewater layout show` has the cluster's state")]
     NothingToRecover,
     #[error(
-        "the cluster runs at version 5, which has a fixed layout and no record to recover; start an empty node under the \
+        "the nodes that answer wait for their cluster, and have no record to recover; start an empty node under the \
          name of each lost member, and give its addresses in every node's [layout]"
     )]
     RecoveryNeedsRecord,

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use super::edit::member_named;
 use super::{ChangeError, ChangeProgress, LayoutPlan, Operator, PlanHash, Survey};
 use crate::data::id::NodeId;
-use crate::ring::capability::Capability;
 use crate::ring::layout::Member;
 use crate::ring::record::{Command, CommandError, Record, Transition};
 
@@ -43,23 +42,21 @@ impl Operator {
         };
         layout.members.retain(|member| !after.evicted.contains(&member.id));
         let mut plan = self.plan_from(survey, &Record { layout: current, ..after }, layout).await?;
-        // An eviction is the only way out if the cluster can add no node beside these members, or if a change waits for them.
+        // An eviction is the only way out if a change waits for these members.
         let awaited = ChangeProgress::of(survey).map(|progress| progress.waiting_for).unwrap_or_default();
-        let is_last_resort = !record.has(Capability::Absences) || names.iter().any(|name| awaited.contains(name));
+        let is_last_resort = names.iter().any(|name| awaited.contains(name));
         let mut errors: Vec<ChangeError> = plan.disk_errors().collect();
         if let Some(error) = errors.pop_if(|_| !is_last_resort) {
             return Err(ChangeError::NoSpaceToEvict(Box::new(error)));
         }
         plan.warnings.extend(errors.iter().map(ChangeError::to_string));
-        if record.is_stable() && record.has(Capability::Absences) {
+        if record.is_stable() {
             let command =
                 Command::Begin(Transition { evicted, accept_data_loss, ..self.transition(survey, &plan).await? });
             record.after(&command, is_up)?;
             commands = vec![command];
         } else if earlier.is_some() {
-            let version = Capability::Absences.version();
-            let advice = format!("a plan with an eviction needs cluster version {version}; evict without --plan");
-            return Err(CommandError::Invalid(advice).into());
+            return Err(CommandError::InProgress.into());
         }
         Ok(Eviction { plan, commands })
     }

@@ -21,8 +21,6 @@ const SEED_GRACE: Duration = Duration::from_millis(50);
 /// The reason why a node gave no usable answer.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub(crate) enum AskError {
-    #[error("it runs a release with a fixed layout")]
-    FirstRelease,
     /// The request was not sent.
     #[error("{0}")]
     Unreachable(String),
@@ -61,7 +59,7 @@ impl Nodes {
         extra: Duration,
     ) -> Result<AdminReply, AskError> {
         self.client.call(address, request, self.timeout + extra).await.map_err(|error| match error {
-            AdminError::OldRelease { .. } => AskError::FirstRelease,
+            error @ AdminError::OldRelease { .. } => AskError::Unreachable(error.to_string()),
             AdminError::Unreachable(error) => AskError::Unreachable(error.to_string()),
             AdminError::NoReply { why, .. } => AskError::NoReply(why),
         })
@@ -119,9 +117,6 @@ impl Nodes {
         drop(tokio::time::timeout(SEED_GRACE, tasks.join_all()).await);
         match &self.record {
             Some(record) if replies.values().any(Result::is_ok) => Ok(Survey { record: record.clone(), replies }),
-            _ if replies.values().any(|reply| matches!(reply, Err(AskError::FirstRelease))) => {
-                Err(ChangeError::FirstRelease)
-            }
             _ => {
                 let causes = replies
                     .iter()

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::{AskError, ChangeError, ChangeProgress, LayoutPlan, MemberEdit, Nodes, PlanHash, RecoveryPlan, Survey};
 use crate::net::entropy;
-use crate::ring::capability::Capability;
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::{Command, CommandError, Record, Transition};
 use crate::wire::admin::{AdminReply, AdminRequest, ControlStatus};
@@ -71,7 +70,6 @@ impl Operator {
                 "it holds data from an earlier membership; empty its data directory and restart it".to_owned()
             }
             Ok(status) => return Ok(status),
-            Err(error @ AskError::FirstRelease) => error.to_string(),
             Err(error) => return Err(ChangeError::JoinerSilent { address: address.to_owned(), cause: error.to_string() }),
         };
         Err(ChangeError::CannotJoin { address: address.to_owned(), reason })
@@ -176,18 +174,16 @@ impl Operator {
     pub(crate) async fn apply(&self, survey: &Survey, plan: &LayoutPlan) -> Result<(), ChangeError> {
         Self::check(survey, plan)?;
         let transition = self.transition(survey, plan).await?;
-        // A plan without new nodes needs no more than its layout, which every cluster version accepts.
+        // A plan without new nodes needs no more than its layout.
         let is_plain = transition.joiners.is_empty();
         self.run(survey, if is_plain { Command::Apply(transition.layout) } else { Command::Begin(transition) }).await
     }
 
-    /// Returns the plan's layout with the store of each node that joins, if the cluster version records those.
+    /// Returns the plan's layout with the store of each node that joins.
     pub(super) async fn transition(&self, survey: &Survey, plan: &LayoutPlan) -> Result<Transition, ChangeError> {
         let mut joiners = BTreeMap::new();
         let joining = plan.nodes.iter().filter(|node| node.before.is_none());
-        for Member { id, quic, .. } in
-            joining.map(|node| &node.member).filter(|_| survey.record.has(Capability::Absences))
-        {
+        for Member { id, quic, .. } in joining.map(|node| &node.member) {
             let cause = match self.nodes.ask(quic, AdminRequest::Store, Duration::ZERO).await {
                 Ok(AdminReply::Store(store)) => {
                     joiners.insert(*id, store);
@@ -251,7 +247,7 @@ impl Operator {
                 Ok(AdminReply::NotAdmin) => return Err(ChangeError::NotAdmin),
                 Ok(AdminReply::Refused(refusal)) if may_pass(&refusal) => error = refusal,
                 Ok(AdminReply::Refused(refusal)) => return Err(refusal.into()),
-                Err(AskError::Unreachable(_) | AskError::FirstRelease) => {}
+                Err(AskError::Unreachable(_)) => {}
                 reply => {
                     let cause = reply.map_or_else(|error| error.to_string(), |_| "the reply is of another kind".into());
                     return Err(ChangeError::NoReply { name: status.member.name.clone(), cause });

@@ -9,7 +9,6 @@ use super::ChangeError;
 use crate::admin::format::counted;
 use crate::data::collect::CollectTree;
 use crate::data::id::{NodeId, Partition, hash64};
-use crate::ring::capability::Capability;
 use crate::ring::layout::{Layout, Member};
 use crate::ring::policy::UnmetPolicy;
 use crate::ring::record::Record;
@@ -124,7 +123,7 @@ impl LayoutPlan {
                 bytes_received,
                 bytes_after: new.partitions_owned(member.id).map(size).sum(),
                 disk_free: disk_free.get(&member.id).copied(),
-                is_relieved: record.has(Capability::Absences) && given_up.map(size).sum::<u64>() > bytes_received,
+                is_relieved: given_up.map(size).sum::<u64>() > bytes_received,
             }
         };
         let leaving = before.members.iter().filter(|member| after.member(member.id).is_none());

@@ -30,7 +30,6 @@ impl Operator {
     ) -> Result<(), ChangeError> {
         if !survey.record.reflects(command) {
             survey.check_started()?;
-            // A node of an earlier release could not decode the command.
             survey.record.after(command, |_| true)?;
             self.run(survey, command.clone()).await?;
         }

@@ -6,7 +6,6 @@ use std::time::Duration;
 use super::Survey;
 use crate::admin::format;
 use crate::data::collect::CollectTree;
-use crate::ring::capability::Capability;
 use crate::ring::layout::Member;
 use crate::ring::record::{Phase, Record};
 
@@ -45,9 +44,7 @@ impl ChangeProgress {
         let has_layout = |own: &Record| own.is_stable() && own.layout == record.layout;
         let is_done = |member: &Member| current(member).is_some_and(|status| status.is_done);
         // The members list one that is down as absent within moments, so no operator needs to act on it.
-        let will_be_absent = |member: &Member| {
-            record.has(Capability::Absences) && record.may_be_absent(member.id) && survey.status(member).is_none()
-        };
+        let will_be_absent = |member: &Member| record.may_be_absent(member.id) && survey.status(member).is_none();
         let is_absent = |member: &Member| record.is_absent(member.id) || will_be_absent(member);
         let skipped = record.active().filter(|member| is_absent(member) && !is_done(member));
         let needed = record.indispensable(&skipped.map(|member| member.id).collect_tree());

@@ -2,9 +2,8 @@
 
 use super::{ChangeError, PlanHash, Survey};
 use crate::data::id::hash64;
-use crate::ring::capability::Capability;
 use crate::ring::layout::Member;
-use crate::ring::record::{Command, CommandError, Record};
+use crate::ring::record::{Command, Record};
 use crate::ring::recovery::Recovery;
 use crate::wire::codec;
 
@@ -26,23 +25,19 @@ impl RecoveryPlan {
     pub(crate) fn of(survey: &Survey) -> Result<Self, ChangeError> {
         let record = &survey.record;
         let mut recovery = Recovery { epoch: record.epoch, lost: [].into(), moved: Vec::new() };
-        let mut old = Vec::new();
         for member in record.active() {
             match survey.reached(member).filter(|(_, status)| !status.is_retired) {
                 None => drop(recovery.lost.insert(member.id)),
-                Some((_, status)) if !Capability::Recovery.is_in(status.version_max) => old.push(member.name.clone()),
                 Some((address, status)) if address != member.quic && status.member.quic != member.quic => {
                     recovery.moved.push(status.member.clone());
                 }
                 Some(_) => {}
             }
         }
-        if !record.has(Capability::Record) {
+        if !record.is_founded() {
             return Err(ChangeError::RecoveryNeedsRecord);
         } else if recovery.lost.is_empty() {
             return Err(ChangeError::NothingToRecover);
-        } else if !old.is_empty() {
-            return Err(CommandError::NotUpgraded(old).into());
         }
         let after = record.after(&Command::Recover(recovery.clone()), |_| false)?;
         Ok(Self {
@@ -82,18 +77,6 @@ mod tests {
         assert_eq!(losses(3, &["c"]), Ok(Losses { minority: 8, quorum: 0, all: 0 }));
         assert_eq!(losses(3, &["b", "c"]), Ok(Losses { minority: 0, quorum: 8, all: 0 }));
         assert_eq!(losses(1, &["a"]).unwrap().all + losses(1, &["b", "c"]).unwrap().all, 8);
-    }
-
-    #[test]
-    fn survivors_need_only_the_first_release_that_can_recover() {
-        let plan = |version| {
-            let record = Record { version, ..finalized(3, &["a", "b"]) };
-            let mut survey = Survey::sample(&record, |status| status.version_max = version);
-            survey.replies.remove("b:1");
-            RecoveryPlan::of(&survey).map(|plan| plan.after.version)
-        };
-        assert_eq!(plan(7), Ok(7));
-        assert_eq!(plan(6), Err(CommandError::NotUpgraded(vec!["a".into()]).into()));
     }
 
     #[test]

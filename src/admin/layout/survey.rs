@@ -6,9 +6,8 @@ use super::{AskError, ChangeError};
 use crate::admin::format::counted;
 use crate::data::collect::CollectTree;
 use crate::data::id::NodeId;
-use crate::ring::capability::Capability;
 use crate::ring::layout::{Layout, Member};
-use crate::ring::record::{CommandError, FIRST_VERSION, LATEST_VERSION, Phase, Record};
+use crate::ring::record::{CommandError, LATEST_VERSION, Phase, Record};
 use crate::wire::admin::ControlStatus;
 
 /// The answers to status requests, by the address that was asked.
@@ -54,15 +53,12 @@ impl Survey {
 
     /// Returns the newest cluster version that a member supports, if that is known.
     pub(crate) fn version_max(&self, member: &Member) -> Option<u16> {
-        match self.replies.get(&member.quic) {
-            Some(Err(AskError::FirstRelease)) => Some(FIRST_VERSION),
-            _ => self.status(member).map(|status| status.version_max),
-        }
+        self.status(member).map(|status| status.version_max)
     }
 
     /// Returns the names of the members that are not evicted and did not answer.
     pub(crate) fn down(&self) -> Vec<String> {
-        let down = self.record.active().filter(|member| self.version_max(member).is_none());
+        let down = self.record.active().filter(|member| self.status(member).is_none());
         down.map(|member| member.name.clone()).collect()
     }
 
@@ -140,20 +136,20 @@ impl Survey {
     }
 
     /// Fails unless the cluster has a record that an operator can change.
-    pub(crate) fn check_finalized(&self) -> Result<(), ChangeError> {
+    pub(crate) fn check_founded(&self) -> Result<(), ChangeError> {
         self.check_started()?;
-        if self.record.has(Capability::Record) { Ok(()) } else { Err(CommandError::NotFinalized.into()) }
+        if self.record.is_founded() { Ok(()) } else { Err(ChangeError::NotFounded) }
     }
 
     /// Fails unless the cluster can start a layout change.
     pub(crate) fn check_stable(&self) -> Result<(), ChangeError> {
-        self.check_finalized()?;
+        self.check_founded()?;
         if self.record.is_stable() { Ok(()) } else { Err(CommandError::InProgress.into()) }
     }
 
     /// Fails unless the cluster can go over to `next`. New addresses need not wait for a running change.
     pub(super) fn check_ready_for(&self, next: &Layout) -> Result<(), ChangeError> {
-        if next.hash() == self.record.layout.hash() { self.check_finalized() } else { self.check_stable() }
+        if next.hash() == self.record.layout.hash() { self.check_founded() } else { self.check_stable() }
     }
 }
 

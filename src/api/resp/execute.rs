@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
-use crate::api::backend::{Backend, Capabilities};
+use crate::api::backend::Backend;
 use crate::api::resp::keys::{key_scan, long_removal, paged_read};
 use crate::api::resp::limits::budget::{self, Budget};
 use crate::api::resp::plan::{Many, Part, Plan, RequestOptions};
@@ -18,14 +18,13 @@ use crate::data::op::{self, Key, Op, Reply, Request, RequestError, Response};
 use crate::host::call::Call;
 use crate::host::member::Member;
 use crate::host::submit;
-use crate::ring::capability::Capability;
 use crate::wire::unit;
 
 /// Maximum number of concurrent requests of one command.
 pub(super) const PARTS_AT_ONCE: usize = 256;
 
-/// The number of a first write that follows several steps without a write, as in `COPY`. Earlier releases have used this
-/// number for every value that is read in one step.
+/// The number of a first write that follows several steps without a write, as in `COPY`. Stored operation IDs derive
+/// from it, so it cannot change.
 const FIRST_WRITE_OF_COPY: u64 = 4;
 
 /// The result of an executed command.
@@ -53,17 +52,11 @@ pub(super) async fn run<B: Backend>(backend: B, mut plan: Plan, terms: RequestOp
     let is_computed = terms.op_id.is_some() && computes_writes(&plan);
     // The owners refuse an ID that another write has used, and a retry computes another write if its sources have changed.
     let is_overruled = |error: &RequestError| is_computed && retry::is_overruled(error);
-    // Before cluster version 9, another attempt may run on a node that sends none, and that numbers every read.
-    let sends_placeholders = is_computed && backend.has(Capability::Placeholders);
     let mut has_begun = false;
     let mut unconfirmed = declined::confirmations(&plan);
     let answer = loop {
         plan = match plan {
-            Plan::Now(frame)
-                if !unconfirmed.is_empty()
-                    && !matches!(frame, Frame::Error(_))
-                    && backend.has(Capability::Placeholders) =>
-            {
+            Plan::Now(frame) if !unconfirmed.is_empty() && !matches!(frame, Frame::Error(_)) => {
                 Plan::many(std::mem::take(&mut unconfirmed).into_values().collect(), move |_| frame)
             }
             Plan::Now(frame) => break Ok(frame),
@@ -84,7 +77,7 @@ pub(super) async fn run<B: Backend>(backend: B, mut plan: Plan, terms: RequestOp
                 // A placeholder that is not sent keeps this result.
                 let mut results: Vec<Part> = vec![Ok(Reply::Integer(0)); parts.len()];
                 let mut sent: Vec<_> = parts.into_iter().enumerate().collect();
-                sent.retain(|(_, (_, op))| sends_placeholders || !retry::is_placeholder(op));
+                sent.retain(|(_, (_, op))| is_computed || !retry::is_placeholder(op));
                 mutation |= sent.iter().any(|(_, (_, op))| !op.is_read());
                 let responses = submit_all(&backend, sent, &terms, number, &budget).await;
                 for (at, mut response) in responses {
@@ -114,7 +107,7 @@ pub(super) async fn run<B: Backend>(backend: B, mut plan: Plan, terms: RequestOp
                 }
                 // The first write has the same ID in every attempt, whatever reads and overruled writes precede it.
                 has_begun |= writes && results.iter().any(Result::is_ok);
-                if has_begun || number == 0 || !sends_placeholders {
+                if has_begun || number == 0 || !is_computed {
                     number += results.len().max(1) as u64;
                 } else if !writes {
                     number = number.max(FIRST_WRITE_OF_COPY);

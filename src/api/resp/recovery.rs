@@ -30,7 +30,6 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::removal_notes::{ExpiryNote, PoppedElements, removals_key};
 use crate::node::replies::{ReplyRow, StoredReply};
 use crate::node::script_pops::ScriptPop;
-use crate::ring::capability::Capability;
 
 /// The pause after a failed request.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -110,7 +109,7 @@ impl OpenPop {
     /// Returns, for each element of the pop, whether it would be gone anyway. Returns `None` if the stored reply lists none.
     async fn gone(&self) -> Option<Vec<bool>> {
         let view = self.sender.backend.member()?.view();
-        let row = ReplyRow::of(&self.request, None, &view).filter(|_| view.has(Capability::PopRecovery))?;
+        let row = ReplyRow::of(&self.request, None, &view)?;
         let mut reader =
             ReservedReader { sender: &self.sender, level: Level::All, until_us: clock::mono_us() + RECOVERY_US };
         let (.., popped) = StoredReply::decode_whole(&reader.get(row.key).await?)?;

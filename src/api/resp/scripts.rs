@@ -44,7 +44,7 @@ pub(super) enum Venue {
     /// The driver holds the declared keys until it has published the script's messages, which keeps those in order.
     LaneUnderLocks,
     Thread,
-    /// The call lists commands in place of a script (`unit::one_step`). It needs cluster version 10.
+    /// The call lists commands in place of a script (`unit::one_step`).
     Commands,
 }
 

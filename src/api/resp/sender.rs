@@ -69,7 +69,7 @@ impl Sender {
                 (response, proof)
             }
             None if terms == Terms::default() => (self.backend.submit(request, hung_up).await, None),
-            None => (refused(TermsError::NotFinalized.into()), None),
+            None => (refused(TermsError::without_cluster().into()), None),
         };
         let Some(Proof { position, age_ms, session: received, error: cause, .. }) = proof else {
             return (response, None);

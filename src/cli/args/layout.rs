@@ -33,8 +33,8 @@ Exit codes:
 
 const UPGRADE_HELP: &str = "\
 A cluster keeps the message and storage formats of its version until the upgrade is finalized, so any
-node can go back to the previous release until then. A new cluster needs no finalizing if all its nodes
-run this release. `tidewater status` shows the cluster's version and each node's.
+node can go back to the previous release until then. A new cluster needs no finalizing.
+`tidewater status` shows the cluster's version and each node's.
 
 Examples:
   tidewater upgrade finalize";

@@ -20,7 +20,6 @@ pub mod tls;
 pub(super) mod users;
 
 use std::ffi::OsString;
-use std::io::IsTerminal;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -35,24 +34,13 @@ pub use crate::config::{duration, host_port};
 use crate::data::choices::{Choice, Choices};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::id::OpId;
-use crate::net::tls::PROTOCOL;
 use crate::ring::record::LATEST_VERSION;
-use crate::storage::folder::{FORMAT, LATEST_FORMAT};
+use crate::storage::folder::LATEST_FORMAT;
 
 /// The `--version` text. It includes the store format and protocol versions, which determine how nodes can be upgraded.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
-    let [table, line] = version_texts();
-    if std::io::stdout().is_terminal() { table } else { line }
+    format!("{} (store format {LATEST_FORMAT}, protocol {LATEST_VERSION})", env!("CARGO_PKG_VERSION"))
 });
-
-/// Returns the version as a table for a person, and as the single line that scripts split and match. The table has the
-/// same phrases, because a script may run in a terminal too.
-fn version_texts() -> [String; 2] {
-    let version = env!("CARGO_PKG_VERSION");
-    let oldest = format!("(store format {FORMAT}, protocol {PROTOCOL})");
-    let newest = format!("after `upgrade finalize`: store format {LATEST_FORMAT}, protocol {LATEST_VERSION}");
-    [format!("{version}\n  oldest supported:        {oldest}\n  {newest}"), format!("{version} {oldest}; {newest}")]
-}
 
 /// The default of `--connect`: the first three nodes of `tidewater dev`.
 pub(super) const DEFAULT_SEEDS: &str = "127.0.0.1:9001,127.0.0.1:9002,127.0.0.1:9003";
@@ -512,13 +500,8 @@ mod tests {
     }
 
     #[test]
-    fn version_is_one_line_for_scripts_and_keeps_its_phrases_in_a_terminal() {
-        let [table, line] = version_texts();
-        let (oldest, newest) =
-            ("(store format 6, protocol 5)", "after `upgrade finalize`: store format 12, protocol 10");
-        assert_eq!(line, format!("{} {oldest}; {newest}", env!("CARGO_PKG_VERSION")));
-        assert_eq!(table.lines().next(), Some(env!("CARGO_PKG_VERSION")));
-        assert!(table.contains(oldest) && table.ends_with(newest), "{table}");
+    fn the_version_names_the_store_format_and_the_protocol() {
+        assert_eq!(*VERSION, format!("{} (store format 13, protocol 11)", env!("CARGO_PKG_VERSION")));
     }
 
     #[test]

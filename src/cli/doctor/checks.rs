@@ -12,8 +12,6 @@ use crate::cli::render::{bytes, count, counted, duration};
 use crate::cli::status::{SerialObstacle, held_by};
 use crate::data::collect::CollectTree;
 use crate::net::options::NetOptions;
-use crate::ring::capability::Capability;
-use crate::ring::record::FIRST_VERSION;
 use crate::wire::admin::ControlStatus;
 use crate::wire::counters::{
     DEFAULT_USER_OPEN, DUPLICATE_NODE, PACKET_LOSS, PARTITIONS_REPAIRED, SETTING_HASH, SUSPECT_SECRETS,
@@ -81,9 +79,9 @@ fn counter(status: &NodeStatus, name: &str) -> Option<u64> {
 }
 
 /// Returns the remedy for members that are lost for good, as a clause. It names only commands that the cluster can carry
-/// out: an eviction needs the votes of a majority, and a cluster of the first version has no record to change.
+/// out: an eviction needs the votes of a majority, and a cluster that is not founded has no record to change.
 fn remedy_for_loss(probed: &Probed) -> &'static str {
-    match probed.survey.as_ref().ok().filter(|survey| survey.record.has(Capability::Record)) {
+    match probed.survey.as_ref().ok().filter(|survey| survey.record.is_founded()) {
         None => "start an empty node under its name",
         Some(survey) if survey.has_majority() => "start an empty node under its name, or run `tidewater layout evict`",
         Some(_) => "see `tidewater layout recover`, because too few members can vote for any other change",
@@ -304,7 +302,6 @@ fn udp_buffers(cluster: &ClusterStatus) -> Check {
         let problem = format!("{} got {granted} instead of {}, so bursts can lose packets", status.name, bytes(wanted));
         Some(Finding::warning(problem, &advice))
     };
-    // Nodes of the first release do not report their buffers.
     let reporting = statuses(cluster).filter_map(granted).count() as u64;
     let passed = format!("{} reported the full {}", counted(reporting, "node"), bytes(wanted));
     Check { name: "udp-buffers", passed, findings: statuses(cluster).filter_map(finding).collect() }
@@ -312,8 +309,7 @@ fn udp_buffers(cluster: &ClusterStatus) -> Check {
 
 fn versions(probed: &Probed) -> Check {
     let cluster = &probed.cluster;
-    // Nodes of the first release report neither figure.
-    let version = |status, name| counter(status, name).unwrap_or(FIRST_VERSION.into());
+    let version = |status, name| counter(status, name).unwrap_or_default();
     let mut programs: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for status in statuses(cluster) {
         let program = format!("{} (protocol {})", status.version, version(status, CLUSTER_VERSION_MAX));
@@ -474,7 +470,6 @@ fn layout(probed: &Probed) -> Check {
                 }
             }
         }),
-        Err(ChangeError::FirstRelease) => None,
         Err(_) => Some(Finding::warning(
             "no node reported whether the layout is changing".into(),
             "Run `tidewater layout show` for the reason.",
@@ -491,7 +486,6 @@ fn policies(probed: &Probed) -> Check {
             let unmet = survey.record.unmet_policies(&survey.record.layout);
             unmet.iter().map(|unmet| Finding::failure(unmet.to_string(), ADVICE)).collect()
         }
-        Err(ChangeError::FirstRelease) => Vec::new(),
         Err(_) => {
             let problem = "no node reported the cluster record, so the policies and the number of copies are unchecked";
             vec![Finding::failure(problem.into(), "Run `tidewater layout show` for the reason.")]

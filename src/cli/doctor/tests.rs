@@ -25,8 +25,8 @@ fn probed(change: impl Fn(&mut NodeStatus)) -> Probed {
             (CERTIFICATE_DAYS, 400),
             (DISK_FREE, 1 << 40),
             (DISK_NEEDED, 1 << 30),
-            (CLUSTER_VERSION, 6),
-            (CLUSTER_VERSION_MAX, 6),
+            (CLUSTER_VERSION, 12),
+            (CLUSTER_VERSION_MAX, 12),
             ("memory_allowed_bytes", 640 << 20),
             ("memory_limit_bytes", 640 << 20),
             ("worker_threads", 2),
@@ -91,7 +91,7 @@ fn each_problem_gets_one_finding_with_its_remedy() {
     let unfinalized = {
         let mut probed = probed(|_| {});
         for status in probed.cluster.nodes.iter_mut().filter_map(|(_, status)| status.as_mut().ok()) {
-            status.counters.insert(CLUSTER_VERSION.into(), 5);
+            status.counters.insert(CLUSTER_VERSION.into(), 11);
         }
         probed
     };
@@ -106,8 +106,8 @@ fn each_problem_gets_one_finding_with_its_remedy() {
         (with_counter("memory_limit_bytes", 256 << 20), "warn  resources     a may use 640 MiB", "`memory`"),
         (with_counter("cpu_limit_millicores", 250), "warn  resources     a has 2 threads", "`threads`"),
         (with_counter("udp_send_buffer_bytes", 212_992), "warn  udp-buffers   a got 208", "wmem_max=4194304"),
-        (with_counter(CLUSTER_VERSION_MAX, 5), "warn  versions      the nodes run different", "rolling upgrade"),
-        (unfinalized, "warn  versions      the cluster has version 5", "upgrade finalize"),
+        (with_counter(CLUSTER_VERSION_MAX, 11), "warn  versions      the nodes run different", "rolling upgrade"),
+        (unfinalized, "warn  versions      the cluster has version 11", "upgrade finalize"),
         (with_counter(&SETTING_HASH.key("cluster"), 2), "fail  settings      `cluster` must be equal", "--check"),
         (probed(|a| a.scrub.findings = 2), "warn  replication   a's last scrub found 2", "tidewater scrub"),
         (with_counter(&PACKET_LOSS.key("b"), 304), "warn  links         a lost 30 % of its latest packets to b", "UDP"),

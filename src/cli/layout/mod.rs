@@ -118,7 +118,7 @@ impl Session {
 
     async fn plan(&self, survey: &Survey, edit: Edit, args: &PlanArgs) -> Result<(), Failure> {
         let edit = Edit { replicas: args.replicas, ..edit };
-        if edit.sets_only_addresses() { survey.check_finalized() } else { survey.check_stable() }?;
+        if edit.sets_only_addresses() { survey.check_founded() } else { survey.check_stable() }?;
         let earlier = match args.plan {
             Some(hash) => Some(self.operator.staged(survey, hash).await?),
             None => None,
@@ -151,10 +151,6 @@ impl Session {
             FallbackNodes::All => (Fallbacks::All, "Every member is a fallback node of every partition."),
             FallbackNodes::Circle => (Fallbacks::Circle, "Each partition has only as many fallback nodes as owners."),
         };
-        // A node of an earlier release could not decode the command.
-        if survey.record.version < LATEST_VERSION {
-            survey.record.after(&Command::SetFallbacks(wanted), |_| true).map_err(ChangeError::from)?;
-        }
         if wanted == Fallbacks::Circle {
             confirm(
                 "With circles, a node that reaches none of a key's owners and fallback nodes refuses it, even at level any.",
@@ -183,9 +179,7 @@ impl Session {
     }
 
     async fn finalize(&self, survey: &Survey, yes: bool) -> Result<(), Failure> {
-        if survey.record.is_provisional() {
-            survey.check_started()?;
-        }
+        survey.check_founded()?;
         let is_needed = !survey.record.reflects(&Command::Finalize);
         if is_needed {
             survey.check_upgraded()?;

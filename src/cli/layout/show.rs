@@ -35,7 +35,7 @@ fn rows(survey: &Survey) -> Vec<Row<'_>> {
             partitions: now.partitions_owned(member.id).count(),
             partitions_after: after.partitions_owned(member.id).count(),
             status: survey.status(member),
-            is_up: survey.version_max(member).is_some(),
+            is_up: survey.status(member).is_some(),
         })
         .collect();
     rows.sort_by_key(|row| &row.member.name);

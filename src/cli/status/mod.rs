@@ -130,9 +130,7 @@ async fn wait(
             AwaitedState::CaughtUp => cluster.has_caught_up_without(except),
             AwaitedState::InSync | AwaitedState::Level => {
                 let passed = tokio::time::timeout(left.max(POLL_TIMEOUT), barrier.is_passed(&asker, &cluster)).await;
-                // A node of an earlier release refuses the barrier's questions unless the user may read every key. The
-                // wait then ends only when no node has a backlog.
-                let has_writes = passed.is_ok_and(|is_passed| is_passed) || barrier.is_refused && cluster.is_in_sync();
+                let has_writes = passed.is_ok_and(|is_passed| is_passed);
                 // A node yields until it has caught up. If all owners yield, the next one to stop has no successor.
                 has_writes && (matches!(state, AwaitedState::Level) || cluster.catching_up().is_empty())
             }

@@ -111,7 +111,7 @@ fn layout_mismatch_and_certificate_expiry_are_reported() {
     }
     assert!(!text.contains("n2's certificate"), "{text}");
     let two = cluster(vec![("n1", reported("n1", 7, 400)), ("n2", reported("n2", 8, 400)), ("n3", Ok(status("n3")))]);
-    assert_eq!(two.layout_mismatches(), [("n2", "n1")], "an older version does not report its layout hash");
+    assert_eq!(two.layout_mismatches(), [("n2", "n1")], "a node that reports no layout hash is no mismatch");
 }
 
 #[test]
@@ -238,20 +238,21 @@ fn full_sync_progress_is_reported() {
 #[test]
 fn versions_and_an_outdated_layout_are_reported() {
     use super::versions::Versions;
-    use crate::admin::layout::{ChangeError, Survey};
-    use crate::ring::record::Record;
+    use crate::admin::layout::Survey;
+    use crate::ring::record::tests::finalized;
+    use crate::ring::record::{LATEST_VERSION, Record};
 
     let cluster = cluster(vec![("n1", Ok(status("n1"))), ("n2", Ok(status("n2")))]);
-    let released = Versions(Err(ChangeError::FirstRelease));
-    assert!(cluster.text_with(Some(&released)).ends_with("  5\n\ncluster version 5\n"));
-    let json = released.added_to(cluster.json(), &cluster);
-    assert!(json["cluster_version"] == 5 && json["nodes"][1]["protocol"] == 5 && json["change"].is_null(), "{json}");
-
-    let record = Record::first(crate::ring::record::tests::layout(2, &["n1", "n2"]));
+    let record = Record { version: LATEST_VERSION - 1, ..finalized(2, &["n1", "n2"]) };
     let upgraded =
         Versions(Ok(Survey::sample(&record, |status| status.has_outdated_layout = status.member.name == "n2")));
     let text = cluster.text_with(Some(&upgraded));
-    for expected in ["  10\n", "`tidewater upgrade finalize` raises it to 10", "configuration of n2 is outdated"] {
+    let json = upgraded.added_to(cluster.json(), &cluster);
+    assert!(json["cluster_version"] == record.version && json["nodes"][1]["protocol"] == LATEST_VERSION, "{json}");
+    assert!(json["change"].is_null(), "{json}");
+    let (column, advice) =
+        (format!("  {LATEST_VERSION}\n"), format!("`tidewater upgrade finalize` raises it to {LATEST_VERSION}"));
+    for expected in [&column, &advice, "configuration of n2 is outdated"] {
         assert!(text.contains(expected), "{text}");
     }
 }

@@ -12,9 +12,9 @@ use crate::cli::connect;
 use crate::cli::layout::show::change_json;
 use crate::client::Client;
 use crate::ring::layout::Member;
-use crate::ring::record::{FIRST_VERSION, LATEST_VERSION};
+use crate::ring::record::LATEST_VERSION;
 
-/// The members' answers about the cluster record. Nodes of the first release have no record.
+/// The members' answers about the cluster record.
 pub(in crate::cli) struct Versions(pub Result<Survey, ChangeError>);
 
 impl Versions {
@@ -27,24 +27,14 @@ impl Versions {
         Ok(Self(survey))
     }
 
-    fn of_cluster(&self) -> Option<u16> {
-        match &self.0 {
-            Ok(survey) => Some(survey.record.version),
-            Err(error) => (*error == ChangeError::FirstRelease).then_some(FIRST_VERSION),
-        }
-    }
-
-    /// Returns the newest cluster version that `member` supports. The result is meaningful only if the member is up.
+    /// Returns the newest cluster version that `member` supports, if that member has answered.
     pub(super) fn of_node(&self, member: &Member) -> Option<u16> {
-        self.0.as_ref().map_or(self.of_cluster(), |survey| survey.version_max(member))
+        self.0.as_ref().ok()?.version_max(member)
     }
 
     /// Returns the number of copies that every key lacks, or `None` if no node reported it.
     pub(super) fn copies_missing(&self) -> Option<usize> {
-        match &self.0 {
-            Ok(survey) => Some(survey.record.copies_missing()),
-            Err(error) => (*error == ChangeError::FirstRelease).then_some(0),
-        }
+        self.0.as_ref().ok().map(|survey| survey.record.copies_missing())
     }
 
     pub(super) fn is_well(&self, cluster: &ClusterStatus) -> bool {
@@ -55,7 +45,6 @@ impl Versions {
     pub(super) fn notes(&self, cluster: &ClusterStatus) -> String {
         let (survey, version) = match &self.0 {
             Ok(survey) => (survey, survey.record.version),
-            Err(ChangeError::FirstRelease) => return format!("cluster version {FIRST_VERSION}\n"),
             Err(error) => return format!("cannot check whether copies are missing: {error}\n"),
         };
         let mut notes = match cluster.founding_note() {
@@ -87,7 +76,7 @@ impl Versions {
     /// Adds the versions and the change to `object`, which is the JSON form of `cluster`.
     pub(super) fn added_to(&self, mut object: Value, cluster: &ClusterStatus) -> Value {
         let survey = self.0.as_ref().ok();
-        object["cluster_version"] = json!(self.of_cluster());
+        object["cluster_version"] = json!(survey.map(|survey| survey.record.version));
         object["copies_missing"] = json!(self.copies_missing());
         object["well"] = json!(self.is_well(cluster));
         object["change"] = survey.map_or(Value::Null, change_json);

@@ -13,7 +13,7 @@ impl Handle {
         let is_ordinary = payload_bytes < parts.len() * SMALL_BYTES
             && !self.has_departed()
             && self.knows_record()
-            && parts.iter().all(|(request, _)| self.check_namespace(request.key.namespace).is_ok());
+            && parts.iter().all(|(request, _)| super::check_namespace(request.key.namespace).is_ok());
         if !is_ordinary {
             return parts.into_iter().for_each(|(request, part)| self.submit_with(request, Box::new(part)));
         }

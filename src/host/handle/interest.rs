@@ -15,8 +15,7 @@ use super::Handle;
 use crate::data::id::NodeId;
 use crate::host::clock;
 use crate::host::locks::lock_anyway as lock;
-use crate::net::link::{Link, SendError};
-use crate::ring::capability::Capability;
+use crate::net::link::SendError;
 use crate::wire::frame::Class;
 use crate::wire::interest::{Announcement, Interest};
 use crate::wire::peer_frame::PeerFrame;
@@ -66,15 +65,11 @@ impl Own {
     }
 }
 
-fn has_interests(link: &Link) -> bool {
-    link.protocol().has(Capability::Interests)
-}
-
 impl Handle {
-    /// Returns true if the member at the other end of `link` has announced that it has no subscriber for the message.
-    pub(super) fn is_unwanted(&self, publication: &Publication, by: NodeId, link: &Link) -> bool {
+    /// Returns true if the member `by` has announced that it has no subscriber for the message.
+    pub(super) fn is_unwanted(&self, publication: &Publication, by: NodeId) -> bool {
         let of_peers = lock(&self.inner.interests.of_peers);
-        has_interests(link) && of_peers.get(&by).is_some_and(|known| !known.interest.covers(publication))
+        of_peers.get(&by).is_some_and(|known| !known.interest.covers(publication))
     }
 
     /// Adds the channels of new subscriptions to this node's interest. Returns the number of the announcement that their
@@ -114,7 +109,7 @@ impl Handle {
             own.known_to.get(node).is_none_or(|known| *known < number)
                 && view.is_up(*node)
                 && self.inner.broadcasts.is_responsive(*node)
-                && self.inner.shared.peers.control_link(*node).is_some_and(|link| has_interests(&link))
+                && self.inner.shared.peers.control_link(*node).is_some()
         };
         view.peers_of(self.me()).map(|member| member.id).filter(is_awaited).collect()
     }
@@ -150,7 +145,7 @@ impl Handle {
     }
 
     fn send_interest(&self, own: &mut Own, to: NodeId) {
-        let Some(link) = self.inner.shared.peers.control_link(to).filter(has_interests) else { return };
+        let Some(link) = self.inner.shared.peers.control_link(to) else { return };
         own.known_to.entry(to).or_default();
         let asks = !lock(&self.inner.interests.of_peers).contains_key(&to);
         let frame = PeerFrame::Relay(RelayMessage::Interest { announcement: own.announced.clone(), asks }).encode();

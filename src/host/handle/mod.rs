@@ -9,7 +9,6 @@ mod interpreters;
 mod limits;
 mod machine;
 mod member;
-mod namespaces;
 mod probes;
 pub(crate) mod proxy;
 pub(crate) mod relay;
@@ -24,8 +23,8 @@ use tokio::sync::oneshot;
 
 use crate::data::choices::Choices;
 use crate::data::consistency::{Level, Receipt};
-use crate::data::failure::{Failure, Feature};
-use crate::data::id::{Incarnation, NodeId, OpId, Partition};
+use crate::data::failure::{Failure, Invalid};
+use crate::data::id::{Incarnation, Namespace, NodeId, OpId, Partition};
 use crate::data::op::{Key, KeyLocation, Op, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::data::terms::Terms;
 use crate::host::access::Access;
@@ -47,7 +46,6 @@ use crate::node::health::HealthBoard;
 use crate::node::policies::{self, Sources};
 use crate::node::replies::REPLIES;
 use crate::node::shard::ShardStatus;
-use crate::ring::capability::Capability;
 use crate::ring::lanes::LaneMap;
 use crate::ring::view::View;
 use crate::wire::carriers::signal::STARTING;
@@ -333,14 +331,14 @@ impl Handle {
         if refusal.is_none() && !self.knows_record() {
             return requester.refuse(self.record_unknown(), now_us);
         }
-        let refusal = refusal.or_else(|| self.envelope_error(&request.op, &requester.reply));
+        let refusal = refusal.or_else(|| Self::envelope_error(&request.op, &requester.reply));
         // A local frontend reads reserved keys to recover a pop. Its clients can name only numbered namespaces.
         let is_own_read = request.key.namespace == REPLIES
             && matches!(
                 (&request.op, &requester.reply),
                 (Op::Get | Op::HashPage { .. }, ReplyTo::Door { sole: true, .. })
             );
-        let refusal = refusal.or_else(|| self.check_namespace(request.key.namespace).err().filter(|_| !is_own_read));
+        let refusal = refusal.or_else(|| check_namespace(request.key.namespace).err().filter(|_| !is_own_read));
         let compared = requester.terms.as_ref().and_then(|terms| terms.if_equal.as_ref());
         let payload_bytes = request.op.payload_bytes() + compared.map_or(0, |value| value.len());
         let bytes = if payload_bytes < SMALL_BYTES { 0 } else { payload_bytes };
@@ -355,16 +353,11 @@ impl Handle {
         }
     }
 
-    /// Returns an error if `op` is part of a transaction or script that this node must not run: the cluster version is
-    /// too old, or the sender is not a local frontend (only those check the access rules for the wrapped operation).
-    fn envelope_error(&self, op: &Op, reply: &ReplyTo) -> Option<RequestError> {
-        match reply {
-            _ if !Envelope::is_in(op) => None,
-            ReplyTo::Door { sole: true, .. } => {
-                (!self.view().has(Capability::Units)).then(|| Failure::NotFinalized(Feature::Transactions).into())
-            }
-            _ => Some(RequestError::BadContext),
-        }
+    /// Returns an error if `op` is part of a transaction or script, and the sender is not a local frontend. Only those
+    /// check the access rules for the wrapped operation.
+    fn envelope_error(op: &Op, reply: &ReplyTo) -> Option<RequestError> {
+        let is_refused = Envelope::is_in(op) && !matches!(reply, ReplyTo::Door { sole: true, .. });
+        is_refused.then_some(RequestError::BadContext)
     }
 
     /// Returns true if the inbox of `lane` may accept `bytes` more bytes.
@@ -473,7 +466,7 @@ impl Handle {
         self.inner.takes_requests.fetch_and(takes_requests, Ordering::SeqCst);
         self.tell_lanes(|| Arrival::News(News::View(view.clone())));
         self.inner.takes_requests.store(takes_requests, Ordering::SeqCst);
-        if view.has(Capability::Record) {
+        if view.is_founded() {
             self.trust_record();
         }
     }
@@ -607,6 +600,11 @@ fn too_many(lane: &LaneSender, lanes: &[LaneSender], requests_max: usize) -> Opt
 /// unused capacity. An empty lane accepts an input of any size.
 fn has_room(more: usize, own: usize, lanes: usize, most: usize, all: impl FnOnce() -> usize) -> bool {
     own == 0 || own + more <= most / lanes || all() + more <= most
+}
+
+/// Returns an error if clients cannot store keys in `namespace`.
+fn check_namespace(namespace: Namespace) -> Result<(), RequestError> {
+    if namespace.0 < Namespace::COUNT { Ok(()) } else { Err(Failure::Invalid(Invalid::Namespace).into()) }
 }
 
 #[cfg(test)]

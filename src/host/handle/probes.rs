@@ -76,7 +76,7 @@ impl Handle {
         // Checked first, so that the status counts the partitions of a layout that has this node.
         let is_established = rollout::is_established(&self.control().snapshot().record, self.me());
         let (status, snapshot) = (self.status().await, self.control().snapshot());
-        // A cluster that is not finalized has no votes.
+        // The members of a new cluster get their votes with its first epoch.
         let has_vote = snapshot.record.epoch == 0 || snapshot.is_done;
         let has_cluster_state = has_vote && self.knows_record() && self.access().has_all_users();
         for members in [Members::Up, Members::All] {

@@ -22,7 +22,6 @@ use crate::host::clock;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::wakeups::{self, Place, Wakeups};
 use crate::net::link::{Link, SendError};
-use crate::ring::capability::Capability;
 use crate::ring::layout::Member;
 use crate::ring::record::{Command, CommandError};
 use crate::ring::slot;
@@ -137,18 +136,12 @@ impl Handle {
     }
 
     /// Sends a question to every other member, or a message to those that may have subscribers for it, at most once. Fails,
-    /// without sending it to any member, if the link to a member that is up has no capacity for it. Before cluster version 7,
-    /// no member answers.
+    /// without sending it to any member, if the link to a member that is up has no capacity for it.
     pub(crate) fn broadcast(&self, question: Question) -> Result<Broadcast, RequestError> {
         let (view, mut broadcast) = (self.view(), Broadcast::new(self));
         let publication = if let Question::Deliver(publication) = &question { Some(publication.clone()) } else { None };
-        let (is_answered, publishes) = (view.has(Capability::AnsweredBroadcasts), publication.is_some());
-        let message = match question {
-            question if is_answered => RelayMessage::Ask { ticket: broadcast.ticket, question },
-            Question::Deliver(publication) => RelayMessage::Publish(publication),
-            _ => return Ok(broadcast),
-        };
-        let frame = PeerFrame::Relay(message).encode();
+        let publishes = publication.is_some();
+        let frame = PeerFrame::Relay(RelayMessage::Ask { ticket: broadcast.ticket, question }).encode();
         let _broadcasting = lock(&self.inner.relay.broadcasting);
         if let Some(member) = self.peer_with_backlog(&view, FULL) {
             let cause = format!("the link to {} is congested; nothing was published", member.name);
@@ -156,16 +149,13 @@ impl Handle {
         }
         for member in view.peers_of(self.me()) {
             let link = self.inner.shared.peers.control_link(member.id);
-            if publication.as_ref().zip(link.as_ref()).is_some_and(|(it, link)| self.is_unwanted(it, member.id, link)) {
+            if link.is_some() && publication.as_ref().is_some_and(|it| self.is_unwanted(it, member.id)) {
                 continue;
             }
             let link = link.filter(|link| view.is_up(member.id) || !CONGESTED.is_reached_on(link));
             if link.is_none_or(|link| link.send(Class::Transfer, &frame).is_err()) {
                 self.inner.relay.unsent.fetch_add(publishes.into(), Ordering::Relaxed);
-            } else if is_answered
-                && view.is_up(member.id)
-                && (!publishes || self.inner.broadcasts.is_responsive(member.id))
-            {
+            } else if view.is_up(member.id) && (!publishes || self.inner.broadcasts.is_responsive(member.id)) {
                 broadcast.awaited.push(member.id);
             }
         }
@@ -185,7 +175,7 @@ impl Handle {
             for node in view.peers_of(self.me()).map(|member| member.id) {
                 let link = self.inner.shared.peers.control_link(node);
                 let encode = || PeerFrame::Relay(RelayMessage::Publish(publication.clone())).encode();
-                if link.is_none_or(|link| !self.is_unwanted(&publication, node, &link))
+                if link.is_none_or(|_| !self.is_unwanted(&publication, node))
                     && !self.send_relayed(node, frame.get_or_insert_with(encode))
                 {
                     self.inner.relay.unsent.fetch_add(1, Ordering::Relaxed);
@@ -222,7 +212,7 @@ impl Handle {
     /// Asks the other members to report their writes to a waiter's keys, unless this node has done so recently.
     pub(crate) fn announce(&self, place: &Place) {
         let (view, hashes) = (self.view(), self.wakeups().take_due(place, clock::mono_us()));
-        if !hashes.is_empty() && view.has(Capability::Lists) {
+        if !hashes.is_empty() {
             for member in view.peers_of(self.me()).filter(|member| view.is_up(member.id)) {
                 wakeups::send(&self.inner.shared.peers, member.id, RelayMessage::Await(hashes.clone()));
             }

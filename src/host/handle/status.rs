@@ -14,7 +14,6 @@ use crate::data::collect::CollectTree;
 use crate::data::id::NodeId;
 use crate::host::clock;
 use crate::host::inbox::{Arrival, LaneSender};
-use crate::node::control::with_founding_advice;
 use crate::node::shard::ShardStatus;
 use crate::ring::record::{LATEST_VERSION, Phase};
 use crate::wire::counters::{
@@ -33,12 +32,10 @@ use crate::wire::status::{
 const STATUS_WAIT: Duration = Duration::from_secs(1);
 
 impl Handle {
-    /// Returns another text for an error that needs other advice, because this node's cluster is still being founded.
+    /// Adds the awaited members to the error of a node that has yet to get its cluster's users.
     pub(crate) fn reworded(&self, error: &str) -> Option<String> {
-        if !self.knows_record() && error.ends_with(&Denial::NotReady.to_string()) {
-            return Some(format!("{error}; this node waits for {}", self.awaited_members()));
-        }
-        self.control().is_founding().then(|| with_founding_advice(error))?
+        let is_waiting = !self.knows_record() && error.ends_with(&Denial::NotReady.to_string());
+        is_waiting.then(|| format!("{error}; this node waits for {}", self.awaited_members()))
     }
 
     /// Collects and sums the status of all lanes. For a lane that does not respond, for example because its disk hangs,

@@ -24,7 +24,6 @@ use super::peers::Peers;
 use crate::data::collect::CollectTree;
 use crate::data::id::{NodeId, hash64, mix64};
 use crate::data::op::Op;
-use crate::ring::capability::Capability;
 use crate::ring::view::View;
 use crate::wire::carriers::op::is_group_op;
 use crate::wire::frame::Class;
@@ -142,10 +141,6 @@ impl Table {
     fn waiting_peers(&self, hash: u64) -> impl Iterator<Item = NodeId> {
         let peers = self.interested.get(&hash).into_iter().flat_map(BTreeMap::keys).copied();
         peers.filter(|peer| self.member.as_ref().is_some_and(|(_, view)| view.is_up(*peer)))
-    }
-
-    fn passes_wake_ups_on(&self) -> bool {
-        self.member.as_ref().is_none_or(|(_, view)| view.has(Capability::Interests))
     }
 
     /// Begins a cycle at one of the nodes that wait for a key, so that the pushed elements are spread over the nodes.
@@ -325,8 +320,7 @@ impl Wakeups {
         self.change(|table| wake_ups.iter().for_each(|wake_up| table.receive(*wake_up)));
     }
 
-    /// Wakes every `XREAD` of each written key, one reader of each of its groups, and one waiter for its elements. Nodes of
-    /// earlier releases pass no wake-up on, so until an upgrade is finalized, every waiting node gets its own.
+    /// Wakes every `XREAD` of each written key, one reader of each of its groups, and one waiter for its elements.
     pub(crate) fn record_writes(&self, hashes: &[u64], now_us: u64) {
         if !self.is_used() {
             return;
@@ -338,7 +332,7 @@ impl Wakeups {
                 for group in table.awaited_groups(hash) {
                     table.begin_cycle(group);
                 }
-                if table.passes_wake_ups_on() { table.begin_cycle(hash) } else { table.wake_every_node(hash) }
+                table.begin_cycle(hash);
             }
         });
     }

@@ -4,7 +4,6 @@ use futures_util::FutureExt;
 
 use super::*;
 use crate::ring::record::tests::finalized;
-use crate::ring::record::{OUTCOMES_VERSION, Record, SNAPSHOTS_VERSION};
 
 #[test]
 fn only_the_oldest_waiter_polls_or_wakes_and_it_passes_an_unused_wake_up_on() {
@@ -69,8 +68,8 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn new(version: u16) -> Self {
-        let view = View::of_record(&Record { version, ..finalized(3, &["a", "b", "c", "d", "e", "f"]) }).all_up();
+    fn new() -> Self {
+        let view = View::of_record(&finalized(3, &["a", "b", "c", "d", "e", "f"])).all_up();
         let transit = Arc::<Mutex<Vec<_>>>::default();
         let start = |me: NodeId| {
             let transit = transit.clone();
@@ -132,7 +131,7 @@ impl Cluster {
 
 #[test]
 fn a_job_wakes_two_waiters_and_jobs_spread_over_the_nodes() {
-    let (mut cluster, mut all_takers) = (Cluster::new(OUTCOMES_VERSION), BTreeSet::new());
+    let (mut cluster, mut all_takers) = (Cluster::new(), BTreeSet::new());
     for _ in 0..100 {
         cluster.wait_on(0..NODES);
         let (takers, reads) = cluster.push(1);
@@ -144,7 +143,7 @@ fn a_job_wakes_two_waiters_and_jobs_spread_over_the_nodes() {
 
 #[test]
 fn one_push_of_many_jobs_reaches_every_waiter_past_nodes_that_have_none_or_are_down() {
-    let mut cluster = Cluster::new(OUTCOMES_VERSION);
+    let mut cluster = Cluster::new();
     cluster.view = cluster.view.with_up(cluster.nodes[5].0, false);
     cluster.nodes.iter().for_each(|(_, wakeups, _)| wakeups.set_view(Arc::new(cluster.view.clone())));
     for waiting in (0..1 << 5).map(|bits| (0..5).filter(|at| bits >> at & 1 == 1).collect::<Vec<usize>>()) {
@@ -154,13 +153,6 @@ fn one_push_of_many_jobs_reaches_every_waiter_past_nodes_that_have_none_or_are_d
         assert_eq!(takers, waiting);
         assert!(cluster.nodes.iter().all(|(_, wakeups, _)| lock(&wakeups.table).held.is_empty()));
     }
-}
-
-#[test]
-fn before_finalization_every_waiting_node_is_woken() {
-    let mut cluster = Cluster::new(SNAPSHOTS_VERSION);
-    cluster.wait_on(0..NODES);
-    assert_eq!(cluster.push(1).1, NODES);
 }
 
 #[test]
@@ -178,7 +170,7 @@ fn an_entry_wakes_every_reader_and_one_waiter_of_each_group_which_wakes_the_next
 
 #[test]
 fn an_entry_wakes_every_node_even_if_no_reader_finds_anything() {
-    let mut cluster = Cluster::new(OUTCOMES_VERSION);
+    let mut cluster = Cluster::new();
     let writer = cluster.nodes[0].1.clone();
     for (id, wakeups, place) in &mut cluster.nodes[1..] {
         *place = Some(wakeups.join_streams([KEY].into_iter(), None));
@@ -189,7 +181,7 @@ fn an_entry_wakes_every_node_even_if_no_reader_finds_anything() {
 
 #[test]
 fn the_entries_of_a_group_spread_over_the_nodes() {
-    let (mut cluster, mut taken) = (Cluster::new(OUTCOMES_VERSION), [0_usize; NODES]);
+    let (mut cluster, mut taken) = (Cluster::new(), [0_usize; NODES]);
     for _ in 0..100 * NODES {
         (0..NODES).for_each(|at| cluster.wait_in_group(at, "g"));
         let (takers, reads) = cluster.push(1);
@@ -201,7 +193,7 @@ fn the_entries_of_a_group_spread_over_the_nodes() {
 
 #[test]
 fn each_group_has_its_own_wake_up_which_passes_nodes_whose_readers_have_left() {
-    let mut cluster = Cluster::new(OUTCOMES_VERSION);
+    let mut cluster = Cluster::new();
     for bits in (0..1_u32 << NODES).rev() {
         let waiting: Vec<usize> = (0..NODES).filter(|at| (bits >> at) & 1 == 1).collect();
         waiting.iter().for_each(|at| cluster.wait_in_group(*at, ["a", "b"][at % 2]));

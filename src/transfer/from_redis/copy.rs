@@ -29,8 +29,6 @@ const ORDINARY_BYTES_MAX: usize = FRAME_BYTES_MAX_DEFAULT - (64 << 10);
 /// The number of elements that one `LRANGE` reads, of which `LIST_OVERLAP` repeat the previous page.
 const LIST_PAGE: usize = 1_000;
 const LIST_OVERLAP: usize = 8;
-const NO_LISTS: &str = "lists need cluster version 7: upgrade the nodes, and run `tidewater upgrade finalize`";
-const NO_STREAMS: &str = "streams need cluster version 9: upgrade the nodes, and run `tidewater upgrade finalize`";
 const LIST_MOVED: &str = "the list's elements moved during the copy: stop its producers and consumers, and copy again";
 const PAUSE_BASE: Duration = Duration::from_millis(200);
 const PAUSE_CAP: Duration = Duration::from_secs(5);
@@ -174,13 +172,6 @@ impl Copier<'_> {
     }
 
     async fn copy_list(&self, key: &Bytes) -> Result<u64, NotCopied> {
-        // A cluster whose version lacks lists must keep its own key of this name. Without mixing, an older node
-        // would report only that this key has another type.
-        if let Err(error) = self.target.mixing_kinds(true).list_length(key).await
-            && error.is_unknown_type()
-        {
-            return Err(NotCopied::NotTaken(NO_LISTS.into()));
-        }
         let first = self.source.elements(key, 0, LIST_PAGE).await?;
         self.replace(key, self.copy_elements(key, first)).await
     }
@@ -212,11 +203,6 @@ impl Copier<'_> {
     }
 
     async fn copy_stream(&self, key: &Bytes) -> Result<u64, NotCopied> {
-        if let Err(error) = self.target.mixing_kinds(true).request(key, StreamOp::Length.into_op()).await
-            && error.is_unknown_type()
-        {
-            return Err(NotCopied::NotTaken(NO_STREAMS.into()));
-        }
         // The groups come first, so that none has passed an entry that the copy lacks.
         let groups = self.source.groups(key).await?;
         let (head, removed) = self.source.stream_head(key).await?;

@@ -118,7 +118,7 @@ impl Deployment {
 }
 
 async fn check_tidewater(client: &Client) -> Outcome<()> {
-    // A serial read succeeds once the new cluster has finalized its version.
+    // A serial read succeeds once the new cluster is founded.
     for host in 0..HOSTS.len() {
         command(&resp_address(host), "TW.WITH SERIAL yes -- GET ready").await?;
     }

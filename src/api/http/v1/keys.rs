@@ -15,7 +15,7 @@ use super::output::memory_bytes;
 use super::problem::Problem;
 use super::query::{self, CURSOR, LIMIT, MATCH, SCAN_READ, TYPE};
 use crate::api::resp::commands::keys::kind_name;
-use crate::api::resp::keys::scanner::Scanner;
+use crate::api::resp::keys::scanner::{Scanner, WIDE_ROUND};
 use crate::api::resp::protocol::glob::Matcher;
 use crate::data::failure::Failure;
 use crate::data::op::{Key, Kind, Op, RequestError};
@@ -80,7 +80,7 @@ pub(super) async fn respond(call: &Call) -> Result<Response, Problem> {
     let needs_majority = call.query.text(&SCAN_READ).is_some_and(|level| level == "quorum");
     let mut scanner = Scanner::in_namespace(&call.api.node, call.namespace, needs_majority, call.time_left_us()?);
     scanner.caller = Some(call.caller().map_err(|denial| RequestError::from(Failure::Denied(denial)))?);
-    let mut scan = OrderedScan::new(cursor.partition..partitions, cursor.after, scanner.width_max());
+    let mut scan = OrderedScan::new(cursor.partition..partitions, cursor.after, WIDE_ROUND);
     while cursor.partition < partitions && keys.len() < limit as usize && memory < PAGE_MEMORY_MAX {
         if cursor != first && call.time_left_us().unwrap_or(0) < reserve_us {
             break;

@@ -77,7 +77,7 @@ fn copy(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         if is(option, "REPLACE") {
             replaces = true;
         } else if is(option, "DB") {
-            namespace = databases::parse(call.server, options.next().ok_or(SYNTAX)?)?;
+            namespace = databases::parse(options.next().ok_or(SYNTAX)?)?;
         } else {
             return Err(SYNTAX.into());
         }
@@ -87,7 +87,7 @@ fn copy(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 
 fn move_key(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     check_no_op_id(call, RETRY_LOSES_WRITES)?;
-    let namespace = databases::parse(call.server, &call.arguments[2])?;
+    let namespace = databases::parse(&call.arguments[2])?;
     Transfer::new(call, &call.arguments[1], namespace).plan_distinct()
 }
 

@@ -1,7 +1,6 @@
 //! `SELECT`, `FLUSHDB` and `FLUSHALL`. A Redis database is a namespace.
 
 use super::prelude::*;
-use crate::api::resp::context::Server;
 use crate::api::resp::task::FlushMode;
 use crate::data::id::Namespace;
 
@@ -13,21 +12,14 @@ pub const COMMANDS: &[Command] = &[
 
 pub(super) const TASKS: &[task::Entry] = &[(&["flushdb", "flushall"], flush_task)];
 
-/// Parses the number of a database that the cluster can use.
-pub(super) fn parse(server: &Server, number: &[u8]) -> Result<Namespace, Refusal> {
+/// Parses the number of a database.
+pub(super) fn parse(number: &[u8]) -> Result<Namespace, Refusal> {
     let namespace = u64::try_from(integer(number)?).ok().and_then(Namespace::numbered);
-    let namespace = namespace.ok_or("ERR DB index is out of range")?;
-    server.node().map_or(Ok(()), |node| node.check_namespace(namespace))?;
-    Ok(namespace)
-}
-
-/// Returns the number of databases that the cluster can use.
-pub(super) fn count(server: &Server) -> u16 {
-    if parse(server, b"1").is_ok() { Namespace::COUNT } else { 1 }
+    Ok(namespace.ok_or("ERR DB index is out of range")?)
 }
 
 fn select(call: &mut Call<'_>) -> Result<Plan, Refusal> {
-    call.session.client.select(parse(call.server, &call.arguments[1])?);
+    call.session.client.select(parse(&call.arguments[1])?);
     Ok(Plan::Now(Frame::OK))
 }
 

@@ -357,7 +357,7 @@ fn config(call: &mut Call<'_>) -> Result<Plan, Refusal> {
             let mut settings = vec![
                 ("appendonly", "no".to_string()),
                 ("cluster-enabled", "yes".to_string()),
-                ("databases", super::databases::count(call.server).to_string()),
+                ("databases", crate::data::id::Namespace::COUNT.to_string()),
                 ("maxclients", options.max_connections.to_string()),
                 ("maxmemory", "0".to_string()),
                 ("maxmemory-policy", "noeviction".to_string()),

@@ -85,10 +85,8 @@ fn options(mut rest: &[Bytes], is_add: bool, default_limit: u64) -> Result<Optio
 }
 
 fn xadd(call: &mut Call<'_>) -> Result<Plan, Refusal> {
-    // An addition runs in one step, and the next one trims further. A retry under the client's ID must equal its first attempt, which a
-    // node of an earlier release may have parsed.
-    let limit = if call.is_named { DEFAULT_LIMIT } else { Trim::APPROXIMATE_PAGE };
-    let Options { trim, if_exists, entry } = options(&call.arguments[2..], true, limit)?;
+    // An addition runs in one step, and the next one trims further.
+    let Options { trim, if_exists, entry } = options(&call.arguments[2..], true, Trim::APPROXIMATE_PAGE)?;
     let entry = entry.filter(|(_, fields)| !fields.is_empty() && fields.len().is_multiple_of(2));
     let (id, fields) = entry.ok_or_else(|| error::wrong_arity(call.name))?;
     if id == NewId::Exact(StreamId::MIN) {

@@ -4,7 +4,7 @@
 //! that the owners differ. A flush therefore consists of replicated removals. The frontend has the database paused,
 //! reads the cutoff of every partition (`data::flush`), and leaves the rest to its node (`node::flush`).
 //!
-//! Before cluster version 9, or on a node that has left the layout, the frontend sends ordinary deletes while its client waits.
+//! On a node that has left the layout, the frontend sends ordinary deletes while its client waits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use tokio::sync::Semaphore;
 
-use crate::api::backend::{Backend, Capabilities};
+use crate::api::backend::Backend;
 use crate::api::resp::execute::request;
 use crate::api::resp::keys::paged_read;
 use crate::api::resp::keys::scanner::Scanner;
@@ -27,7 +27,6 @@ use crate::data::op::{Key, Op, Outcome, Reply, RequestError};
 use crate::host::member::Member;
 use crate::host::{runtime, submit};
 use crate::node::flush::{FlushMode, FlushOrder};
-use crate::ring::capability::Capability;
 use crate::wire::flush::{FlushRecord, PauseRequest};
 
 const DELETES_AT_ONCE: usize = 128;
@@ -55,9 +54,7 @@ pub(in crate::api::resp) async fn run<B: Backend>(
     let _permit = permits.try_acquire_owned().map_err(|_| ErrorReply::overloaded("too many flushes are running"))?;
     let scope = Scope { namespace, ..Scope::default() }.read_at(terms.consistency.read);
     let flush = Flush { backend, scope, terms, budget, deleted: AtomicU64::new(0) };
-    let Some(node) =
-        flush.backend.member().filter(|_| flush.backend.has(Capability::Flushes) && flush.backend.takes_requests())
-    else {
+    let Some(node) = flush.backend.member().filter(|_| flush.backend.takes_requests()) else {
         return flush.delete_all().await.map(|()| Frame::OK).map_err(|error| flush.stopped(error));
     };
     let order = flush.retrying(|| flush.order(node, mode)).await.map_err(|error| flush.stopped(error))?;

@@ -201,14 +201,6 @@ impl<B: Backend> StepExecutor for Hold<'_, B> {
     fn is_given_up(&self) -> bool {
         !self.is_held() && self.steps.hung_up.has_given_up()
     }
-
-    fn stores_replies(&self) -> bool {
-        self.steps.stores_replies()
-    }
-
-    fn spares_entries(&self) -> bool {
-        self.steps.spares_entries()
-    }
 }
 
 impl<B: Backend> Drop for Hold<'_, B> {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::api::backend::Backend;
 use crate::api::resp::keys::scan_types::TypeFilter;
-use crate::api::resp::keys::scanner::Scanner;
+use crate::api::resp::keys::scanner::{Scanner, WIDE_ROUND};
 use crate::api::resp::limits::budget::{self, Budget};
 use crate::api::resp::plan::{Goal, KeyScan, RequestOptions};
 use crate::api::resp::protocol::error::Refusal;
@@ -105,7 +105,7 @@ async fn page<B: Backend>(
                 break 'partitions;
             }
         }
-        width = next_width(visited, seen, count as usize).min(scanner.width_max().into()) as u16;
+        width = next_width(visited, seen, count as usize).min(WIDE_ROUND.into()) as u16;
     }
     Ok(Frame::Array(vec![Frame::text(next.to_string()), Frame::Array(Frame::bulks(types.select(found).await?))]))
 }

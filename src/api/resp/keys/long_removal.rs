@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::hold::{Hold, Holder};
-use crate::api::backend::{Backend, Capabilities, Through};
+use crate::api::backend::{Backend, Through};
 use crate::data::consistency::Receipt;
 use crate::data::list::ListOp;
 use crate::data::op::{Op, Reply, Request, RequestError, Response};
@@ -17,7 +17,6 @@ use crate::data::types::Type;
 use crate::host::member::Member;
 use crate::host::paged_delete;
 use crate::host::reply::HungUp;
-use crate::ring::capability::Capability;
 use crate::wire::carriers::op::{Decoded, carried_type, is_group_op};
 use crate::wire::carriers::step_role::StepRole;
 use crate::wire::message::STEP_ROWS;
@@ -72,13 +71,12 @@ fn may_split<B: Backend>(backend: &B, request: &Request) -> bool {
 
 /// Returns the node that takes the holds, if the request has the budget of a step.
 fn holding_node<'a, B: Backend>(backend: &'a B, request: &Request) -> Option<&'a dyn Member> {
-    backend.node().filter(|node| may_split(backend, request) && node.view().has(Capability::SteppedRemovals))
+    backend.node().filter(|_| may_split(backend, request))
 }
 
 /// Makes an `LREM` fail instead of searching a long list, if it may run in pages.
 pub(in crate::api::resp) fn first_attempt<B: Backend>(backend: &B, request: Request) -> Request {
-    let may_page = may_split(backend, &request) && backend.has(Capability::CollectionSteps);
-    if may_page { Request { op: failing_early(request.op), ..request } } else { request }
+    if may_split(backend, &request) { Request { op: failing_early(request.op), ..request } } else { request }
 }
 
 /// Like [`first_attempt`], for the operation of a command that may use pages.
@@ -112,7 +110,6 @@ pub(super) async fn submit<B: Backend>(backend: &B, request: Request, hung_up: &
             Err(error) => Err(error),
         },
         _ if !may_split(backend, &request) => return whole,
-        Removal::List(_) if !backend.has(Capability::CollectionSteps) => return whole,
         Removal::List(op) => steps.shorten_list(op).await,
         Removal::Sorted(_) if node.is_none() => return whole,
         Removal::Sorted(range) => steps.remove_range(range).await,

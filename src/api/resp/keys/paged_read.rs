@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::api::backend::{Backend, Capabilities};
+use crate::api::backend::Backend;
 use crate::api::resp::keys::long_removal;
 use crate::api::resp::keys::paged_stream::Paged;
 use crate::api::resp::limits::budget::{BYTES_MAX, Budget, ENTRIES_MAX};
@@ -15,7 +15,6 @@ use crate::data::list::{self, End, ListOp};
 use crate::data::op::{Op, Reply, Request, RequestError, Response};
 use crate::data::operation::Operation;
 use crate::data::types::Type;
-use crate::ring::capability::Capability;
 use crate::wire::carriers::op::{Decoded, carried_type, quick_length};
 use crate::wire::message::{Collection, PAGE_PLACES};
 
@@ -90,7 +89,7 @@ async fn read_pages<B: Backend>(backend: &B, request: Request, budget: &Budget, 
     let counts = matches!(request.op, Op::SetLength | Op::HashLength);
     let of_set = matches!(request.op, Op::SetMembers | Op::SetLength);
     let (mut from, mut receipt): (u64, Option<Receipt>) = (0, None);
-    if counts && backend.has(Capability::CollectionSteps) {
+    if counts {
         let op = quick_length(if of_set { Collection::Members } else { Collection::Fields });
         let mut response = backend.submit(Request { op, ..request.clone() }, &budget.hung_up).await;
         if response.result == Ok(Reply::Value(None)) && !allows_several {

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use crate::api::backend::{Backend, Capabilities};
+use crate::api::backend::Backend;
 use crate::api::resp::cluster::failover;
 use crate::api::resp::cluster::placement::Placement;
 use crate::api::resp::plan::{RequestOptions, Scope};
@@ -16,11 +16,10 @@ use crate::data::op::{RequestError, ScanPage, ScanRequest};
 use crate::data::scan_rounds::NARROW_ROUND;
 use crate::host::access::Caller;
 use crate::host::submit;
-use crate::ring::capability::Capability;
 use crate::wire::carriers::scan::{FULL_PAGE_KEYS, ScanMode, cutoff_in};
 
 /// The most partitions in a round of short pages.
-const WIDE_ROUND: u16 = 1_024;
+pub(in crate::api) const WIDE_ROUND: u16 = 1_024;
 /// The most keys that a round of short pages asks for.
 const ROUND_KEYS: u32 = NARROW_ROUND as u32 * FULL_PAGE_KEYS;
 /// The size of a partition's first page in a [`Sweep`], and the factor by which the following pages grow.
@@ -41,8 +40,6 @@ pub(in crate::api) struct Scanner<'a, B> {
     needs_majority: bool,
     /// The number of owners that the read level needs.
     owners: u8,
-    /// True if every member knows [`ScanMode`].
-    has_modes: bool,
 }
 
 impl<'a, B: Backend> Scanner<'a, B> {
@@ -62,7 +59,6 @@ impl<'a, B: Backend> Scanner<'a, B> {
             partitions: layout.partitions,
             needs_majority: scope.needs_majority,
             owners: terms.consistency.read.needed(layout.replicas),
-            has_modes: backend.has(Capability::ScanModes),
         }
     }
 
@@ -71,11 +67,6 @@ impl<'a, B: Backend> Scanner<'a, B> {
         let scope = Scope { namespace: Some(namespace), has_own_slots_only: false, needs_majority };
         let terms = RequestOptions { consistency: Default::default(), timeout_us, op_id: None };
         Self { owners: 0, ..Self::new(backend, scope, &terms) }
-    }
-
-    /// Returns the most partitions that one round may cover.
-    pub fn width_max(&self) -> u16 {
-        if self.has_modes { WIDE_ROUND } else { NARROW_ROUND }
     }
 
     /// Returns about `limit` keys of `partition` whose hashes are greater than `after`.
@@ -119,7 +110,7 @@ impl<'a, B: Backend> Scanner<'a, B> {
         results.into_iter().collect()
     }
 
-    /// Returns the current cutoff of each partition. Needs cluster version 9.
+    /// Returns the current cutoff of each partition.
     pub async fn cutoffs(&self) -> Result<Vec<Cutoff>, RequestError> {
         let (mut sweep, mut cutoffs) = (Sweep::new(0..self.partitions, 1), Vec::new());
         while let Some(round) = sweep.next_round() {
@@ -132,7 +123,7 @@ impl<'a, B: Backend> Scanner<'a, B> {
 
     /// Starts a scan of all keys of `partitions`.
     pub(super) fn sweep(&self, partitions: impl IntoIterator<Item = u16>) -> Sweep {
-        Sweep::new(partitions, if self.has_modes { FIRST_PAGE_KEYS } else { FULL_PAGE_KEYS })
+        Sweep::new(partitions, FIRST_PAGE_KEYS)
     }
 
     /// Makes one attempt to read `pages`. A partition outside the scope gives an empty page.
@@ -160,7 +151,7 @@ impl<'a, B: Backend> Scanner<'a, B> {
             Some(namespace) => scan.in_namespace(namespace),
             None => scan.in_every_namespace(),
         };
-        if self.has_modes { scan.in_mode(mode, self.owners) } else { scan }
+        scan.in_mode(mode, self.owners)
     }
 }
 

@@ -10,7 +10,7 @@ use super::order::{Order, has_policy};
 use super::route::Routed;
 use super::runner::Runner;
 use super::step::{ReadyCommand, Work};
-use crate::api::backend::{Backend, Capabilities, has_bug};
+use crate::api::backend::{Backend, has_bug};
 use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::execute::{self, action_request, send_action};
 use crate::api::resp::guarantees::Guarantees;
@@ -33,7 +33,6 @@ use crate::host::runtime;
 use crate::node::coordinator::unit::lock_set::TIMEOUTS_MAX;
 use crate::node::coordinator::waited_too_long;
 use crate::node::injected_bugs::InjectedBug;
-use crate::ring::capability::Capability;
 use crate::ring::slot::slot;
 use crate::wire::bundle::{self, Bundle, COMMANDS_MAX, Command, Decline, Turn, Verdict};
 use crate::wire::carriers::op::Decoded;
@@ -116,12 +115,8 @@ fn hides_read<'a>(
 pub(super) fn fits_bundle(backend: &DynBackend, key: &Key, op: &Op, terms: &RequestOptions) -> bool {
     // The owner confirms nothing at level `one`, nor for a possible retry.
     let is_confirmed = terms.consistency.read != Level::Count(1) && terms.op_id.is_none();
-    let is_single = (Source::of(op).is_none() || backend.has(Capability::BundledPops))
-        && Paged::of(op) != Some(Paged::Group)
-        && !(op.is_read() && paged_read::is_whole(op));
-    let may_run = backend.has(Capability::Bundles)
-        && !has_policy(backend, key)
-        && key.bytes.len() + op.payload_bytes() <= COMMANDS_BYTES_MAX;
+    let is_single = Paged::of(op) != Some(Paged::Group) && !(op.is_read() && paged_read::is_whole(op));
+    let may_run = !has_policy(backend, key) && key.bytes.len() + op.payload_bytes() <= COMMANDS_BYTES_MAX;
     is_confirmed && is_single && may_run
 }
 

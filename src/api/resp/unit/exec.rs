@@ -3,7 +3,6 @@
 use futures_util::future::join_all;
 
 use super::bundle::Remaining;
-use super::locks::has_multi_key_units;
 use super::one_step::Queued;
 use super::order::{self, CANNOT_OPT_OUT, Leeway, Order, common_slot, cross_slot, has_policy};
 use super::runner::{HeldMessage, Isolation, Runner};
@@ -66,7 +65,7 @@ impl Exec {
         let order = decide_order(&steps, &keys, &watched, &guarantees, backend)?;
         let locked_keys = match order {
             Order::Serial => Vec::new(),
-            _ if keys.len() == 1 || can_lock_all(&steps, &keys, backend) => keys.clone(),
+            _ if keys.len() == 1 || can_lock_all(&steps, &keys) => keys.clone(),
             _ => watched.plain.iter().map(|watch| watch.key.clone()).collect(),
         };
         let Watched { serial, plain, booking } = watched;
@@ -120,9 +119,9 @@ impl Exec {
 }
 
 /// Returns true if a transaction on several keys is short enough to hold them all.
-fn can_lock_all(steps: &[ReadyCommand], keys: &[Key], backend: &DynBackend) -> bool {
+fn can_lock_all(steps: &[ReadyCommand], keys: &[Key]) -> bool {
     let scans = steps.iter().any(|step| matches!(step.work, Work::Scan(..)));
-    has_multi_key_units(backend) && steps.len().max(keys.len()) <= ISOLATED_MAX && !scans
+    steps.len().max(keys.len()) <= ISOLATED_MAX && !scans
 }
 
 /// Returns the keys whose locks a transaction on several keys gives up after a failure, rather than stop halfway. These are the

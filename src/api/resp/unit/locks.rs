@@ -10,7 +10,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::sync::oneshot;
 
 use super::order::has_policy;
-use crate::api::backend::{Backend, Capabilities, injected_bug};
+use crate::api::backend::{Backend, injected_bug};
 use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::booking::Reservations;
 use crate::api::resp::execute::send_action;
@@ -24,8 +24,6 @@ use crate::host::reply::HungUp;
 use crate::host::runtime;
 use crate::node::coordinator::LOCK_TIMEOUT_US;
 use crate::node::coordinator::unit::lock_set::{LockSet, TIMEOUTS_MAX};
-use crate::ring::capability::Capability;
-use crate::ring::record::RECORD_VERSION;
 use crate::ring::slot::slot;
 use crate::wire::unit::{Action, LockId};
 
@@ -34,18 +32,6 @@ const RENEW_INTERVAL: Duration = Duration::from_micros(LOCK_TIMEOUT_US / 4);
 pub(super) const KEYS_AT_ONCE: usize = 32;
 /// A unit in several slots has no key confirmed if it has more than this many. Most confirmations would end before their use.
 const CONFIRMED_KEYS_MAX: usize = 16;
-
-pub(super) const NEEDS_VERSION_7: &str = "ERR WATCH, and scripts with several keys or undeclared keys, need cluster \
-    version 7; run `tidewater upgrade finalize`";
-
-pub(super) fn cluster_version(backend: &DynBackend) -> u16 {
-    backend.member().map_or(RECORD_VERSION, |node| node.view().version())
-}
-
-/// Returns true if the cluster version lets a unit hold several keys.
-pub(super) fn has_multi_key_units(backend: &DynBackend) -> bool {
-    Capability::MultiKeyUnits.is_in(cluster_version(backend))
-}
 
 /// Returns the options of the requests for the lock of `key`. The key's policy applies if it decides whether other zones
 /// must confirm the owner's copy, because the commands wait for the lock's confirmation.
@@ -67,8 +53,7 @@ pub(super) struct Locks {
 }
 
 impl Locks {
-    /// Prepares to lock distinct `keys`, or only the first before cluster version 7. The unit takes
-    /// over the ID and the reservations of `booked`.
+    /// Prepares to lock distinct `keys`. The unit takes over the ID and the reservations of `booked`.
     pub fn declare(
         backend: &DynBackend,
         unit: u64,
@@ -78,15 +63,12 @@ impl Locks {
         own: Choices,
     ) -> Self {
         let mut slots: BTreeSet<u16> = keys.iter().map(|key| slot(&key.bytes)).collect_tree();
-        if !backend.has(Capability::Confirmations) || slots.len() > 1 && keys.len() > CONFIRMED_KEYS_MAX {
+        if slots.len() > 1 && keys.len() > CONFIRMED_KEYS_MAX {
             slots.clear();
         }
         let mut lock_set = LockSet::new(unit, terms.timeout_us, injected_bug(backend));
         booked.into_iter().for_each(|booked| lock_set.inherit(&mut lock(&booked.lock_set)));
-        match keys.first() {
-            Some(key) if !has_multi_key_units(backend) => lock_set.begin(key.clone()),
-            _ => lock_set.declare(keys, mono_us()),
-        }
+        lock_set.declare(keys, mono_us());
         Self::start(backend, lock_set, slots, terms, own)
     }
 
@@ -109,12 +91,12 @@ impl Locks {
         terms: RequestOptions,
         own: Choices,
     ) -> Self {
-        let (reaching, grows) = (Default::default(), has_multi_key_units(backend));
+        let reaching = Default::default();
         let shared =
             Arc::new(Shared { lock_set: Arc::new(Mutex::new(lock_set)), reaching, terms, own, confirmed_slots });
         let (renewing, released) = oneshot::channel();
         runtime::spawn(shared.clone().keep(backend.clone(), released));
-        let route = LockRoute { shared, grows, dispensable: Arc::default() };
+        let route = LockRoute { shared, grows: true, dispensable: Arc::default() };
         Self { route, _renewing: renewing }
     }
 }

@@ -12,7 +12,6 @@ use super::remote::{CALL_BYTES_MAX, Ended};
 use super::runner::Runner;
 use super::script::{Invocation, Origin};
 use super::step::{ReadyCommand, Work};
-use crate::api::backend::Capabilities;
 use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::dispatch::Resolved;
 use crate::api::resp::guarantees::Guarantees;
@@ -22,7 +21,6 @@ use crate::api::resp::protocol::outcome::{Answer, Applied, ErrorReply};
 use crate::api::resp::scripts::share_script;
 use crate::api::resp::session::{Server, Session};
 use crate::data::op::RequestError;
-use crate::ring::capability::Capability;
 use crate::wire::bundle::COMMANDS_MAX;
 use crate::wire::unit::ScriptId;
 
@@ -55,8 +53,7 @@ fn call_of(
             && choices(step) == choices(first)
     };
     let bytes: usize = commands.iter().flat_map(|(_, resolved)| resolved.arguments()).map(Bytes::len).sum();
-    let is_possible = backend.has(Capability::WholeBundles)
-        && commands.len() <= COMMANDS_MAX
+    let is_possible = commands.len() <= COMMANDS_MAX
         && commands.iter().all(fits)
         && keys.iter().all(|key| key.namespace == namespace)
         && common_slot(&keys).is_some()

@@ -14,7 +14,7 @@ use super::order::common_slot;
 use super::publishing::ignores_receivers;
 use super::runner::Runner;
 use super::script::{Invocation, Origin};
-use crate::api::backend::{Backend, Capabilities};
+use crate::api::backend::Backend;
 use crate::api::resp::guarantees::Guarantees;
 use crate::api::resp::plan::RequestOptions;
 use crate::api::resp::protocol::frame::Frame;
@@ -28,7 +28,6 @@ use crate::data::op::{Key, Op, Reply, Request, RequestError, Response};
 use crate::data::terms::Terms;
 use crate::host::clock::mono_us;
 use crate::node::script_pops::verdict_key;
-use crate::ring::capability::Capability;
 use crate::wire::bundle::{Decline, Turn, Verdict, Work};
 use crate::wire::codec;
 use crate::wire::proxy::ScriptCall;
@@ -210,8 +209,7 @@ impl Runner {
         guarantees: &Guarantees,
     ) -> Option<BundleTerms> {
         let parts = invocation.keys.iter().chain(&invocation.arguments).chain([source]);
-        let fits = self.backend.has(Capability::Bundles)
-            && guarantees.promise().is_none()
+        let fits = guarantees.promise().is_none()
             && parts.map(|part| part.len() + size_of::<Bytes>()).sum::<usize>() <= CALL_BYTES_MAX;
         let (node, key) = (self.backend.member().filter(|_| fits)?, invocation.declared.first()?);
         let mut read = Request { consistency: invocation.terms.consistency, ..Request::new(key.clone(), Op::Exists) };

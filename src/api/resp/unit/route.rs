@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use super::locks::LockRoute;
 use super::order::has_policy;
 use super::serial::SerialRoute;
-use crate::api::backend::{Backend, Capabilities};
+use crate::api::backend::Backend;
 use crate::api::resp::context::Server;
 use crate::api::resp::pop::Source;
 use crate::api::resp::recovery::OpenPop;
@@ -23,7 +23,6 @@ use crate::host::member::Member;
 use crate::host::reply::{HungUp, Reply};
 use crate::host::runtime;
 use crate::host::stall_detector::Absence;
-use crate::ring::capability::Capability;
 use crate::ring::layout::Layout;
 use crate::wire::carriers::signal::Signal;
 use crate::wire::status::NodeStatus;
@@ -120,13 +119,13 @@ impl Routed {
     /// its pop itself, and the pops of a serial unit take effect only with its commit.
     fn recoverable(&self, request: &Request) -> Option<Source> {
         let is_ours = !request.remember && !matches!(self.route, Route::Serial(_));
-        Source::of(&request.op).filter(|_| is_ours && self.stores_replies())
+        Source::of(&request.op).filter(|_| is_ours)
     }
 
     /// Returns true if a pop has failed because an owner that may have run it still does not answer. A repetition would only
     /// keep the client waiting for the same error.
     fn awaits_failed_owner(&self, key: &Key, first: &Response) -> bool {
-        let is_unknown = first.signal() == Some(Signal::AttemptUnknown) && self.has(Capability::PopRecovery);
+        let is_unknown = first.signal() == Some(Signal::AttemptUnknown);
         self.sender.backend.member().filter(|_| is_unknown).is_some_and(|node| {
             let view = node.view();
             let mut owners = view.owners(view.partition_of(&key.bytes));
@@ -164,18 +163,6 @@ impl Backend for Routed {
     fn submit_with(&self, request: Request, reply: Reply) {
         let routed = self.clone();
         runtime::spawn(async move { reply.answer(routed.submit(request, &Arc::default()).await) });
-    }
-
-    fn stores_replies(&self) -> bool {
-        self.sender.backend.stores_replies()
-    }
-
-    fn has_version_8(&self) -> bool {
-        self.sender.backend.has_version_8()
-    }
-
-    fn has_version_9(&self) -> bool {
-        self.sender.backend.has_version_9()
     }
 
     fn is_serial(&self, key: &Key) -> bool {

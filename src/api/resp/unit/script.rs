@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
-use super::locks::{NEEDS_VERSION_7, has_multi_key_units};
 use super::order::{self, Leeway, Order, SESSION_OUTSIDE_POLICY, common_slot, cross_slot, has_policy};
 use super::runner::{HeldMessage, Isolation, Runner};
 use crate::api::backend::has_bug;
@@ -336,10 +335,6 @@ impl Runner {
             };
             unit.route.fail(&refusal);
             return Err(refusal);
-        }
-        if keys.iter().any(|key| invocation.declared.binary_search(key).is_err()) && !has_multi_key_units(&self.backend)
-        {
-            return Err(NEEDS_VERSION_7.into());
         }
         let leeway = if is_read { Leeway::Read } else { Leeway::None };
         let order = order::decide(keys, |key| has_policy(&self.backend, key), guarantees, leeway)?;

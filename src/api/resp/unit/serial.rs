@@ -176,7 +176,7 @@ impl SerialUnit {
     #[expect(clippy::result_large_err, reason = "the result is moved once for each unit")]
     pub async fn begin(backend: &DynBackend, scope: SerialScope, options: RequestOptions) -> Result<Self, Ending> {
         let SerialScope { key, watches, session } = scope;
-        let Some(node) = backend.member() else { return Err(Ending::failed(TermsError::NotFinalized)) };
+        let Some(node) = backend.member() else { return Err(Ending::failed(TermsError::without_cluster())) };
         if let Some(token) = &session {
             session::check(&token.get(), &node.view(), clock::wall_ms(), u64::MAX).map_err(Ending::failed)?;
         }

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 
-use super::locks::{NEEDS_VERSION_7, cluster_version, has_multi_key_units};
 use super::order::{self, Leeway, Order, has_policy};
 use super::runner::Isolation;
 use super::script::{Invocation, add_plan_keys};
@@ -21,11 +20,9 @@ use crate::api::resp::scripts::CacheCommand;
 use crate::api::resp::session::{Client, Server, Session};
 use crate::api::resp::task::Task;
 use crate::data::consistency::{Consistency, Level};
-use crate::data::id::Namespace;
 use crate::data::op::{Key, Op, Request};
 use crate::data::terms::Terms;
 use crate::host::member::Member;
-use crate::ring::capability::Capability;
 
 /// The work of one command.
 pub(super) enum Work {
@@ -77,11 +74,8 @@ impl ReadyCommand {
             keys.dedup();
         }
         let work = match task {
-            Task::Plan(plan) | Task::Blocking(_, plan) if resolved.command.has(ISOLATED) => {
-                match keys_to_lock(resolved, &keys, namespace, backend) {
-                    held if held.is_empty() => Work::Plan(plan),
-                    held => Work::Isolated(plan, held, None),
-                }
+            Task::Plan(plan) | Task::Blocking(_, plan) if resolved.command.has(ISOLATED) && !keys.is_empty() => {
+                Work::Isolated(plan, keys.clone(), None)
             }
             Task::Plan(plan @ Plan::One(..)) if counts_from_now(resolved) => {
                 Work::Timed(plan, Box::new(resolved.clone()), planned_ms)
@@ -105,10 +99,6 @@ impl ReadyCommand {
                 return Err(format!("ERR {name} is not allowed in a transaction or script: send it on its own").into());
             }
         };
-        let needs_version_7 = matches!(work, Work::Watch) || matches!(work, Work::Script(_)) && keys.len() > 1;
-        if needs_version_7 && !has_multi_key_units(backend) {
-            return Err(NEEDS_VERSION_7.into());
-        }
         let (leeway, unless_serial) = match &work {
             Work::Watch | Work::Script(_) => (Leeway::None, None),
             _ if resolved.is_read() => (Leeway::Read, None),
@@ -242,19 +232,4 @@ fn counts_from_now(resolved: &Resolved) -> bool {
     };
     let is_absolute = |option: &Bytes| option.eq_ignore_ascii_case(b"exat") || option.eq_ignore_ascii_case(b"pxat");
     resolved.command.has(TIMED) && !resolved.arguments().iter().skip(first_option).any(is_absolute)
-}
-
-/// Returns the keys whose locks an isolated command on `keys` takes. Cluster version 6 allows one key, and version 5 none.
-fn keys_to_lock(resolved: &Resolved, keys: &[Key], namespace: Namespace, backend: &DynBackend) -> Vec<Key> {
-    if has_multi_key_units(backend) || keys.is_empty() {
-        return keys.to_vec();
-    }
-    // A concurrent move could otherwise read the partly removed source, and overwrite the complete copy with it.
-    if matches!(resolved.name(), "rename" | "renamenx" | "move") {
-        return vec![Key { namespace, bytes: resolved.arguments()[1].clone() }];
-    }
-    // Releases run the commands of these groups at version 5, where a request for a lock fails.
-    let is_released = matches!(resolved.command.group, "string" | "set" | "generic");
-    let has_turn = keys.len() == 1 && (!is_released || Capability::Units.is_in(cluster_version(backend)));
-    if has_turn { keys.to_vec() } else { Vec::new() }
 }

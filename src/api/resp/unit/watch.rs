@@ -145,7 +145,7 @@ async fn ask_owners(
     (enough, required): (usize, Option<NodeId>),
     terms: RequestOptions,
 ) -> Result<Vec<Reply>, RequestError> {
-    let view = backend.member().ok_or(TermsError::NotFinalized)?.view();
+    let view = backend.member().ok_or_else(TermsError::without_cluster)?.view();
     let (mut asked, mut missing, mut awaited) = (FuturesUnordered::new(), Vec::new(), None);
     for owner in view.owners(view.partition_of(&key.bytes)) {
         missing.push(view.name_of(owner).to_string());

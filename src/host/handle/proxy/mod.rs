@@ -18,7 +18,6 @@ use crate::host::clock;
 use crate::host::locks::lock;
 use crate::host::reply::{Answered, Requester};
 use crate::net::link::{Link, SendError};
-use crate::ring::capability::Capability;
 use crate::ring::departures::Departures;
 use crate::ring::view::View;
 use crate::wire::frame::{Class, FrameError};
@@ -129,9 +128,8 @@ impl Handle {
             return None;
         }
         let view = self.view();
-        let members = view.owners(partition).chain(view.stand_ins(partition)).filter(|node| view.is_up(*node));
-        let mut links = members.filter_map(|node| self.inner.shared.peers.control_link(node));
-        links.find(|link| link.protocol().has(Capability::Proxying))
+        let mut members = view.owners(partition).chain(view.stand_ins(partition)).filter(|node| view.is_up(*node));
+        members.find_map(|node| self.inner.shared.peers.control_link(node))
     }
 
     pub(super) fn proxy_request(&self, link: &Link, request: Request, requester: Requester) {
