@@ -3,7 +3,7 @@
 use super::{Client, ClientError, unexpected};
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Op, Request, Response};
-use crate::wire::client::{ClientMessage, ServerMessage};
+use crate::wire::client::{ClientFrame, ServerFrame};
 
 impl Client {
     /// Makes this client and its clones send their requests only to `nodes`, as on one side of a partition. Only the
@@ -23,9 +23,9 @@ impl Client {
             op_id: (!op.is_read()).then(|| self.next_op_id()),
             ..Request::new(key, op)
         };
-        let message = |ticket| ClientMessage::Request { ticket, request: request.clone() };
+        let message = |ticket| ClientFrame::plain(ticket, request.clone());
         match self.calls.ask_node(node, message, 1, timeout).await? {
-            ServerMessage::Response { response, .. } => Ok(response),
+            ServerFrame::Response { response, .. } => Ok(response),
             other => Err(unexpected("a response", &other)),
         }
     }

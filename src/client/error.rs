@@ -6,7 +6,7 @@ use crate::data::consistency::Receipt;
 use crate::data::failure::{ErrorKind, Failure, Invalid};
 use crate::data::id::OpId;
 use crate::data::op::{Outcome, RequestError, Response};
-use crate::wire::client::ServerMessage;
+use crate::wire::client::ServerFrame;
 
 /// The reason why a call failed. [`ClientError::outcome`] says whether a write may still have been applied.
 #[derive(Debug, Error)]
@@ -157,21 +157,22 @@ pub(super) fn refused(error: RequestError) -> ClientError {
 }
 
 /// Returns the error for the message `got`, which arrived in place of the `wanted` one.
-pub(super) fn unexpected(wanted: &'static str, got: &ServerMessage) -> ClientError {
+pub(super) fn unexpected(wanted: &'static str, got: &ServerFrame) -> ClientError {
     let kind = match got {
         // A node refuses in this form the messages whose own replies cannot carry an error.
-        ServerMessage::Response { response: Response { result: Err(error), .. }, .. }
+        ServerFrame::Response { response: Response { result: Err(error), .. }, .. }
             if error.outcome() == Outcome::NotApplied =>
         {
             return refused(error.clone());
         }
-        ServerMessage::Response { .. } => "a response",
-        ServerMessage::ScanPage { .. } => "a page of a scan",
-        ServerMessage::Where { .. } => "a key location",
-        ServerMessage::Status { .. } => "a status",
-        ServerMessage::Explained { .. } => "an explanation",
-        ServerMessage::Layout { .. } => "a layout",
-        ServerMessage::Fault { .. } => "a fault status",
+        ServerFrame::Response { .. } => "a response",
+        ServerFrame::ScanPage { .. } => "a page of a scan",
+        ServerFrame::Where { .. } => "a key location",
+        ServerFrame::Status { .. } => "a status",
+        ServerFrame::Explained { .. } => "an explanation",
+        ServerFrame::Layout { .. } => "a layout",
+        ServerFrame::Fault { .. } => "a fault status",
+        ServerFrame::Changes { .. } => "a page of the change feed",
     };
     ClientError::UnexpectedReply { wanted, got: kind.into() }
 }

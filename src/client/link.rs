@@ -17,12 +17,10 @@ use tokio::sync::oneshot::error::RecvError;
 use tokio::time::{Instant, timeout};
 
 use super::lease::Leases;
-use super::messages::{Outgoing, Received};
 use crate::data::op::{RequestError, Response};
 use crate::net::entropy;
-use crate::ring::record::FIRST_VERSION;
 use crate::wire::carriers::signal::Signal;
-use crate::wire::client::{ClientMessage, ClientMessageV7, ServerMessage};
+use crate::wire::client::{ClientFrame, ServerFrame};
 use crate::wire::codec;
 use crate::wire::transit::{self, ClientLease};
 
@@ -57,11 +55,6 @@ pub(crate) trait FrameSender: Send + Sync + 'static {
     fn send(&self, frame: &Bytes) -> Result<(), SendRefused>;
     fn path_stats(&self) -> PathStats;
     fn close(&self, why: &str);
-
-    /// Returns the protocol version of the link.
-    fn version(&self) -> u16 {
-        FIRST_VERSION
-    }
 }
 
 /// The callbacks for the receiving half of a connection.
@@ -102,7 +95,7 @@ pub(crate) enum Failover {
     /// A read leaves if the node sends no packets, answers no requests at all, or is found to lack a quorum.
     AnyTime,
     /// A write leaves a node that sends no packets, once its lease has ended. Before that, this attempt could overwrite the
-    /// client's next write. A node below protocol version 9 knows no leases, and gets the whole time.
+    /// client's next write.
     AfterLease,
 }
 
@@ -129,6 +122,13 @@ const ROUND_TRIP_SAMPLING: u64 = 31;
 const LEASED_BYTES_MAX: usize = 256 << 10;
 /// A write leaves its node after this many steps of its lease without a packet. The first of them ends with a ping.
 const QUIET_STEPS: u32 = ClientLease::STEPS - 1;
+
+/// A node's reply.
+pub(crate) struct Received {
+    pub message: ServerFrame,
+    /// True for an error that a longer lease might have avoided.
+    pub has_lapsed: bool,
+}
 
 /// The reason why a request on a link got no reply.
 pub(crate) enum CallFailure {
@@ -284,31 +284,19 @@ impl FrameReceiver for LinkState {
         self.last_event_ticket.fetch_max(self.next_ticket.load(Ordering::Relaxed), Ordering::Relaxed);
         self.silent.store(0, Ordering::Relaxed);
         for frame in frames {
-            let received = match Received::decode(&frame, self.frame_bytes_max) {
-                Ok(received) => received,
+            let message: ServerFrame = match codec::decode_message(&frame, self.frame_bytes_max) {
+                Ok(message) => message,
                 Err(error) => return self.end(&error.to_string()),
             };
             // A reply that arrives after its call has ended has no receiver and is dropped.
-            if let Some(asker) = self.lock().remove(&ticket(&received.message)) {
-                let _ = asker.send(received);
+            if let Some(asker) = self.lock().remove(&message.ticket()) {
+                let _ = asker.send(Received { message, has_lapsed: false });
             }
         }
     }
 
     fn on_closed(&self, why: &str) {
         self.end(why);
-    }
-}
-
-fn ticket(message: &ServerMessage) -> u64 {
-    match message {
-        ServerMessage::Response { ticket, .. }
-        | ServerMessage::ScanPage { ticket, .. }
-        | ServerMessage::Where { ticket, .. }
-        | ServerMessage::Status { ticket, .. }
-        | ServerMessage::Explained { ticket, .. }
-        | ServerMessage::Layout { ticket, .. }
-        | ServerMessage::Fault { ticket, .. } => *ticket,
     }
 }
 
@@ -347,22 +335,23 @@ pub(crate) async fn late_reply(requests: &mut Vec<LateReply>) -> Received {
     .await
 }
 
-fn is_refusal(message: &ServerMessage) -> bool {
+fn is_refusal(message: &ServerFrame) -> bool {
     matches!(
         message,
-        ServerMessage::Response { response: Response { result: Err(_), .. }, .. }
-            | ServerMessage::ScanPage { page: Err(_), .. }
+        ServerFrame::Response { response: Response { result: Err(_), .. }, .. }
+            | ServerFrame::ScanPage { page: Err(_), .. }
+            | ServerFrame::Changes { changes: Err(_), .. }
     )
 }
 
-fn is_expired_in_transit(message: &ServerMessage) -> bool {
-    matches!(message, ServerMessage::Response { response, .. } if response.signal() == Some(Signal::ExpiredInTransit))
+fn is_expired_in_transit(message: &ServerFrame) -> bool {
+    matches!(message, ServerFrame::Response { response, .. } if response.signal() == Some(Signal::ExpiredInTransit))
 }
 
 /// Returns true if an error before the deadline is due to the write's lease. A serial write, and one that needed a later
 /// timestamp, report that as a timeout. A prompt timeout comes from a node that is cut off.
-fn is_cut_short(message: &ServerMessage, lease: ClientLease, took_us: u64) -> bool {
-    let ServerMessage::Response { response: Response { result: Err(error), .. }, .. } = message else { return false };
+fn is_cut_short(message: &ServerFrame, lease: ClientLease, took_us: u64) -> bool {
+    let ServerFrame::Response { response: Response { result: Err(error), .. }, .. } = message else { return false };
     match error {
         RequestError::Timeout { .. } => took_us >= lease.lease_us() / 2,
         _ => error.signal() == Some(Signal::LeaseEnded),
@@ -402,28 +391,28 @@ impl Link {
 
     /// Sends the request that `build_message` builds from a new ticket (the ID that matches it to its reply), and waits
     /// for the reply.
-    pub async fn call<M: Into<Outgoing>>(
+    pub async fn call(
         &self,
-        build_message: impl FnOnce(u64) -> M,
+        build_message: impl FnOnce(u64) -> ClientFrame,
         limits: WaitLimits,
     ) -> Result<Received, CallFailure> {
         let number = self.shared.next_ticket.fetch_add(1, Ordering::Relaxed);
         let (built, skipped_ms) = (entropy::instant(), self.shared.skipped_ms.load(Ordering::Relaxed));
         let age_us = (built - self.shared.created).as_micros() as u64;
         let id = transit::ticket(number, age_us / 1_000 + skipped_ms);
-        let outgoing: Outgoing = build_message(id).into();
-        let expires_after = match &outgoing {
-            Outgoing::Message { message: ClientMessage::Request { request, .. }, .. } => {
-                Duration::from_micros(request.timeout_us)
+        let mut message = build_message(id);
+        let (mut lease, mut expires_after) = (None, Duration::ZERO);
+        if let ClientFrame::Request { request, terms, lease_us, .. } = &mut message {
+            expires_after = Duration::from_micros(request.timeout_us);
+            if limits.failover == Failover::AfterLease {
+                let compared = terms.as_ref().and_then(|terms| terms.if_equal.as_ref());
+                let bytes = request.key.bytes.len() + request.op.payload_bytes() + compared.map_or(0, Bytes::len);
+                lease = self.lease(number, age_us, bytes, limits.longest);
+                *lease_us = lease.map(|(lease, _)| lease.lease_us());
             }
-            _ => Duration::ZERO,
-        };
-        let Some(frame) = outgoing.encode(self.wire.version()) else { return Ok(Received::not_finalized(id)) };
-        let lease = self.lease(number, age_us, frame.len(), limits);
-        let frame = match lease {
-            Some((lease, _)) => codec::encode_v7(&ClientMessageV7::Leased { lease_us: lease.lease_us(), frame }),
-            None => frame,
-        };
+        }
+        let frame = codec::encode_message(&message);
+        drop(message);
         let (asker, mut answer) = oneshot::channel();
         {
             let mut waiting = self.shared.lock();
@@ -496,14 +485,9 @@ impl Link {
         self.shared.faults.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns true if the node honours leases and reports its fitness.
-    pub fn has_leases(&self) -> bool {
-        Capability::Leases.is_in(self.wire.version())
-    }
-
-    /// Returns the lease of request `number` and the time to stay for it, if it may have one that ends before its time limit.
-    fn lease(&self, number: u64, age_us: u64, bytes: usize, limits: WaitLimits) -> Option<(ClientLease, Duration)> {
-        if limits.failover != Failover::AfterLease || bytes > LEASED_BYTES_MAX || !self.has_leases() {
+    /// Returns the lease of write `number` and the time to stay for it, if it may have one that ends before its time limit.
+    fn lease(&self, number: u64, age_us: u64, bytes: usize, longest: Duration) -> Option<(ClientLease, Duration)> {
+        if bytes > LEASED_BYTES_MAX {
             return None;
         }
         let LinkState { round_trip_us, slowest_us, .. } = &*self.shared;
@@ -516,7 +500,7 @@ impl Link {
         let (lease, stay_us) =
             self.leases.grant(age_us, ClientLease::new(transit_us, slowest_us.load(Ordering::Relaxed)));
         let stay = Duration::from_micros(stay_us);
-        (stay < limits.longest).then_some((lease, stay))
+        (stay < longest).then_some((lease, stay))
     }
 
     /// Waits up to `longest` for the reply to a write, or until its lease has ended and the node is silent. It counts steps
@@ -549,7 +533,7 @@ impl Link {
         let step = self.shared.created.elapsed().as_micros() as u64 / ClientLease::STEP_US_MIN;
         if self.shared.pinged_step.swap(step, Ordering::Relaxed) != step {
             // A link that refuses the frame is closed, or has other packets to send.
-            let _ = self.wire.send(&codec::encode(&ClientMessage::Layout { ticket: 0 }));
+            let _ = self.wire.send(&codec::encode_message(&ClientFrame::Layout { ticket: 0 }));
         }
     }
 
@@ -628,13 +612,12 @@ mod tests {
     }
 
     async fn time_out(link: &Link) {
-        let asked = link.call(|ticket| ClientMessage::Layout { ticket }, WaitLimits::alone(COUNTED_TIMEOUT_MIN)).await;
+        let asked = link.call(|ticket| ClientFrame::Layout { ticket }, WaitLimits::alone(COUNTED_TIMEOUT_MIN)).await;
         assert!(matches!(asked, Err(CallFailure::Silent(_))));
     }
 
-    /// A connection of this protocol version that never replies. A live node acknowledges each frame with a packet.
+    /// A connection that never replies. A live node acknowledges each frame with a packet.
     struct Acknowledges {
-        version: u16,
         is_live: bool,
         frames: Arc<Mutex<Vec<Bytes>>>,
     }
@@ -651,42 +634,37 @@ mod tests {
         }
 
         fn close(&self, _: &str) {}
-
-        fn version(&self) -> u16 {
-            self.version
-        }
     }
 
     #[tokio::test]
     async fn a_write_leaves_early_only_after_its_lease_and_only_a_silent_node() {
-        for (version, is_live, leaves) in [(9, false, true), (9, true, false), (8, false, false)] {
+        for (is_live, leaves) in [(false, true), (true, false)] {
             let frames = Arc::new(Mutex::new(Vec::new()));
-            let wire = Acknowledges { version, is_live, frames: frames.clone() };
+            let wire = Acknowledges { is_live, frames: frames.clone() };
             let link = Link::new(Box::new(wire), Arc::new(LinkState::new(16, 1 << 20)));
             let (longest, began) = (Duration::from_millis(if leaves { 60_000 } else { 300 }), entropy::instant());
-            let write = |ticket| ClientMessage::Request { ticket, request: Request::new(Key::new("k"), Op::Delete) };
+            let write = |ticket| ClientFrame::plain(ticket, Request::new(Key::new("k"), Op::Delete));
             let result = link.call(write, WaitLimits { longest, failover: Failover::AfterLease }).await;
-            assert_eq!(matches!(result, Err(CallFailure::Lapsed(_))), leaves, "{version} {is_live}");
+            assert_eq!(matches!(result, Err(CallFailure::Lapsed(_))), leaves, "{is_live}");
             let sent = frames.lock().unwrap()[0].clone();
-            match codec::decode_v7::<ClientMessageV7>(&sent, 1 << 20) {
-                Ok(ClientMessageV7::Leased { lease_us, .. }) => {
-                    assert!(began.elapsed() > Duration::from_micros(lease_us))
-                }
-                _ => assert_eq!(version, 8),
-            }
+            let Ok(ClientFrame::Request { lease_us: Some(lease_us), .. }) = codec::decode_message(&sent, 1 << 20)
+            else {
+                panic!("the write has no lease")
+            };
+            assert!(began.elapsed() > Duration::from_micros(lease_us));
         }
     }
 
     #[tokio::test]
     async fn an_acknowledged_read_leaves_once_its_node_is_found_isolated() {
-        let wire = Acknowledges { version: 9, is_live: true, frames: Arc::default() };
+        let wire = Acknowledges { is_live: true, frames: Arc::default() };
         let link = Link::new(Box::new(wire), Arc::new(LinkState::new(16, 1 << 20)));
         let limits = WaitLimits { longest: Duration::from_secs(60), failover: Failover::AnyTime };
         let isolate = async {
             tokio::time::sleep(UNREACHABLE_AFTER * 4).await;
             link.move_reads();
         };
-        let (result, ()) = tokio::join!(link.call(|ticket| ClientMessage::Layout { ticket }, limits), isolate);
+        let (result, ()) = tokio::join!(link.call(|ticket| ClientFrame::Layout { ticket }, limits), isolate);
         assert!(matches!(result, Err(CallFailure::Stuck(_))));
     }
 
@@ -702,7 +680,7 @@ mod tests {
     fn a_timeout_at_the_end_of_a_lease_is_a_lapse() {
         let is_lapse = |error, took_us| {
             let response = Response { result: Err(error), receipt: Default::default() };
-            is_cut_short(&ServerMessage::Response { ticket: 1, response }, ClientLease::new(0, 0), took_us)
+            is_cut_short(&ServerFrame::plain(1, response), ClientLease::new(0, 0), took_us)
         };
         let timed_out = || RequestError::Timeout { needed: 2, got: 1, missing: Vec::new(), mutation: true };
         assert!(is_lapse(RequestError::lease_ended(), 0) && is_lapse(timed_out(), 88_000));
@@ -727,7 +705,7 @@ mod tests {
             // Deliver the frame after the requests have been sent.
             tokio::task::yield_now().await;
             let page = Ok(ScanPage { keys: Vec::new(), next: None });
-            link.shared.on_frames(vec![codec::encode(&ServerMessage::ScanPage { ticket: 0, page })]);
+            link.shared.on_frames(vec![codec::encode_message(&ServerFrame::ScanPage { ticket: 0, page })]);
         };
         tokio::join!(time_out(&link), time_out(&link), time_out(&link), hear);
         for _ in 1..TIMEOUTS_MAX {
@@ -743,12 +721,12 @@ mod tests {
         let id = AtomicU64::new(0);
         let build_message = |ticket| {
             id.store(ticket, Ordering::Relaxed);
-            ClientMessage::Request { ticket, request: Request { timeout_us, ..Request::new(Key::new("k"), Op::Get) } }
+            ClientFrame::plain(ticket, Request { timeout_us, ..Request::new(Key::new("k"), Op::Get) })
         };
         let reject = async {
             let response = Response { result: Err(RequestError::expired_in_transit()), receipt: Default::default() };
             let ticket = id.load(Ordering::Relaxed);
-            link.shared.on_frames(vec![codec::encode(&ServerMessage::Response { ticket, response })]);
+            link.shared.on_frames(vec![codec::encode_message(&ServerFrame::plain(ticket, response))]);
         };
         let call = link.call(build_message, WaitLimits::alone(Duration::from_secs(60)));
         let (reply, ()) = tokio::join!(biased; call, reject);

@@ -44,7 +44,6 @@ mod feed;
 mod lease;
 mod link;
 mod lists;
-mod messages;
 mod namespaces;
 mod options;
 mod pool;
@@ -86,8 +85,7 @@ use crate::data::types::Type;
 use crate::net::entropy;
 use crate::net::tls::PeerIdentity;
 use crate::ring::layout::{Layout, Member};
-use crate::wire::carriers::fault::explain_refusal;
-use crate::wire::client::{ClientMessage, ServerMessage};
+use crate::wire::client::{ClientFrame, ServerFrame};
 use crate::wire::fault::{FaultOrder, FaultStatus};
 pub use crate::wire::feed::Changes;
 use crate::wire::message::PAGE_PLACES;
@@ -618,31 +616,27 @@ impl Client {
         key: impl AsRef<[u8]>,
     ) -> Result<(KeyLocation, Option<Arc<KeyPolicy>>), ClientError> {
         let key = self.key(copy(key));
-        let build_message = |ticket| messages::Outgoing::Message {
-            message: ClientMessage::Where { ticket, key: key.clone() },
-            terms: Some(Default::default()),
-        };
-        let reply = self.calls.ask_for_proof(Some(&key), build_message, self.settings.timeout).await?;
-        match reply.message {
-            ServerMessage::Where { whereabouts, .. } => Ok((whereabouts, reply.proof.and_then(|proof| proof.policy))),
+        let build_message = |ticket| ClientFrame::Where { ticket, key: key.clone() };
+        match self.calls.ask_any(Some(&key), build_message, self.settings.timeout).await? {
+            ServerFrame::Where { whereabouts, policy, .. } => Ok((whereabouts, policy)),
             other => Err(unexpected("a key location", &other)),
         }
     }
 
     /// Returns the status that `node` reports.
     pub async fn status(&self, node: NodeId) -> Result<NodeStatus, ClientError> {
-        self.ask_status(node, |ticket| ClientMessage::Status { ticket }).await
+        self.ask_status(node, |ticket| ClientFrame::Status { ticket }).await
     }
 
     /// Starts a scrub, in which `node` compares all its rows with the other owners. [`NodeStatus::scrub`] shows its
     /// progress.
     pub async fn scrub(&self, node: NodeId) -> Result<NodeStatus, ClientError> {
-        self.ask_status(node, |ticket| ClientMessage::Scrub { ticket }).await
+        self.ask_status(node, |ticket| ClientFrame::Scrub { ticket }).await
     }
 
-    async fn ask_status(&self, node: NodeId, build: fn(u64) -> ClientMessage) -> Result<NodeStatus, ClientError> {
+    async fn ask_status(&self, node: NodeId, build: fn(u64) -> ClientFrame) -> Result<NodeStatus, ClientError> {
         match self.calls.ask_node(node, build, 2, self.settings.timeout).await? {
-            ServerMessage::Status { status, .. } => Ok(*status),
+            ServerFrame::Status { status, .. } => Ok(*status),
             other => Err(unexpected("a status", &other)),
         }
     }
@@ -655,10 +649,10 @@ impl Client {
     /// out.
     pub async fn fault(&self, node: NodeId, order: FaultOrder) -> Result<FaultStatus, ClientError> {
         let tries = if order.is_repeatable() { 2 } else { 1 };
-        let build_message = |ticket| ClientMessage::Fault { ticket, order: order.clone() };
+        let build_message = |ticket| ClientFrame::Fault { ticket, order: order.clone() };
         match self.calls.ask_node(node, build_message, tries, self.settings.timeout).await? {
-            ServerMessage::Fault { status: Ok(status), .. } => Ok(*status),
-            ServerMessage::Fault { status: Err(error), .. } => Err(refused(explain_refusal(&order, error))),
+            ServerFrame::Fault { status: Ok(status), .. } => Ok(*status),
+            ServerFrame::Fault { status: Err(error), .. } => Err(refused(error)),
             other => Err(unexpected("a fault status", &other)),
         }
     }
@@ -666,10 +660,10 @@ impl Client {
     /// Returns the rows, causal context and hints that `node` stores for a key.
     pub async fn explain(&self, node: NodeId, key: impl Into<Bytes>) -> Result<KeyStatus, ClientError> {
         let key = self.key(key.into());
-        let build_message = |ticket| ClientMessage::Explain { ticket, key: key.clone() };
+        let build_message = |ticket| ClientFrame::Explain { ticket, key: key.clone() };
         match self.calls.ask_node(node, build_message, 2, self.settings.timeout).await? {
-            ServerMessage::Explained { known: Ok(known), .. } => Ok(*known),
-            ServerMessage::Explained { known: Err(error), .. } => Err(refused(error)),
+            ServerFrame::Explained { known: Ok(known), .. } => Ok(*known),
+            ServerFrame::Explained { known: Err(error), .. } => Err(refused(error)),
             other => Err(unexpected("an explanation", &other)),
         }
     }

@@ -60,8 +60,7 @@ struct Slot {
 impl Slot {
     fn needs_probe(&self, now: Instant) -> bool {
         let is_isolated = self.isolated.as_ref().is_some_and(|isolated| !isolated.by_clock && now < isolated.until);
-        let is_unfit =
-            self.failures > 0 || self.yields || is_isolated && self.link().is_some_and(|link| link.has_leases());
+        let is_unfit = self.failures > 0 || self.yields || is_isolated && self.link().is_some();
         is_unfit && self.probe_at.is_none_or(|at| at <= now)
     }
 

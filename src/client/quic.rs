@@ -81,10 +81,6 @@ impl FrameSender for QuicSender {
         })
     }
 
-    fn version(&self) -> u16 {
-        self.0.protocol().version()
-    }
-
     fn path_stats(&self) -> PathStats {
         let path = self.0.path();
         let round_trip = Duration::from_micros(path.round_trip_us);

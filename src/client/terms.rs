@@ -102,11 +102,11 @@ impl Client {
             max_age_ms: self.settings.max_age_ms.filter(|_| is_read),
             session: self.session_token(),
             if_equal: self.expected.clone(),
-            own: Some(self.settings.own).filter(|own| *own != Choices::implied(request.consistency)),
         };
+        let own = Some(self.settings.own).filter(|own| *own != Choices::implied(request.consistency));
         let terms = (terms != ClientTerms::default() || proof::is_wanted()).then_some(&terms);
         let mut proof = Proof::default();
-        let result = self.calls.request(request, terms, &mut proof, timeout).await;
+        let result = self.calls.request(request, terms, own, &mut proof, timeout).await;
         if let Some(mut held) = self.token() {
             // This fails only if another cluster's token was merged meanwhile, and the nodes then refuse every call.
             let _ = proof.advance(&mut held, terms.and_then(|terms| terms.session.as_ref()));

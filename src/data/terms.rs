@@ -1,6 +1,4 @@
 //! The guarantees that a request can ask for beyond counting replicas, and the evidence that its reply carries.
-//!
-//! `Request`, `Receipt` and `RequestError` have been released and cannot grow, so these types travel beside them.
 
 use std::sync::Arc;
 
@@ -25,10 +23,9 @@ pub(crate) struct Terms {
     pub if_equal: Option<Bytes>,
     /// The request's part in a serial transaction or script.
     pub step: Option<UnitStep>,
-    /// The level to settle for if too few nodes can be reached. Protocol 7 has no place for this and the next field.
-    #[serde(skip)]
+    /// The level to settle for if too few nodes can be reached.
     pub fallback: Option<Level>,
-    /// The policy of the request's key, which the receipt names.
+    /// The policy of the request's key, which the receipt names. It stays on the node that has looked it up.
     #[serde(skip)]
     pub policy: Option<Arc<KeyPolicy>>,
 }
@@ -107,9 +104,9 @@ pub struct Proof {
     pub session: Option<SessionToken>,
     /// The Unix time at which a serial command evaluated expiry.
     pub(crate) time_ms: Option<u64>,
-    /// The exact cause of a failure. The response holds the nearest released error.
+    /// The exact cause of a failure. The response holds the nearest [`RequestError`].
     pub(crate) error: Option<TermsError>,
-    /// The policy of the request's key. It travels beside the proof, because protocol 7 has no place for it.
+    /// The policy of the request's key. Only the response to a native client carries it, beside the proof.
     #[serde(skip)]
     pub(crate) policy: Option<Arc<KeyPolicy>>,
 }

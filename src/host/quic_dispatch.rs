@@ -16,15 +16,14 @@ use crate::host::gossip::{GossipInput, GossipSender};
 use crate::host::handle::{Handle, WeakHandle};
 use crate::host::inbox::{Arrival, PeerMessages};
 use crate::host::peers::Inbound;
-use crate::host::reply::{ScanReplyTo, send_to_client, send_with_fitness, send_with_policy};
-#[doc(hidden)]
-pub use crate::host::shared::TrafficCounts;
+use crate::host::reply::{ScanReplyTo, send_to_client};
+use crate::host::shared::TrafficCounts;
 use crate::net::link::{CloseCode, Link};
 use crate::net::tls::Role;
 use crate::node::event::News;
 use crate::ring::lanes::LaneMap;
 use crate::wire::admin::AdminFrame;
-use crate::wire::client::{ClientMessage, ClientMessageV7, ServerMessage};
+use crate::wire::client::{ClientFrame, ServerFrame};
 use crate::wire::codec;
 use crate::wire::frame::Class;
 use crate::wire::levels::LevelBody;
@@ -113,7 +112,7 @@ impl QuicDispatcher {
 
     /// Decodes and handles one frame from a client link. Returns the reason if the frame is not acceptable.
     fn handle_client_frame(&self, handle: &Handle, link: &Link, frame: &[u8], round: &mut Round) -> Result<(), String> {
-        if codec::is_v6(frame) && link.protocol().has(Capability::Record) {
+        if codec::is_v6(frame) {
             match codec::decode_v6(frame, self.frame_bytes_max).map_err(|error| error.to_string())? {
                 AdminFrame::Request { ticket, request } => {
                     if access::admit_admin(handle.access(), link, ticket, &request) {
@@ -122,11 +121,8 @@ impl QuicDispatcher {
                 }
                 AdminFrame::Reply { .. } => return Err("the frame is a reply, not a request".to_owned()),
             }
-        } else if codec::is_v7(frame) && link.peer().role() == Role::Client {
-            let message = codec::decode_v7(frame, self.frame_bytes_max).map_err(|error| error.to_string())?;
-            handle_message_v7(handle, link, message, self.frame_bytes_max)?;
         } else if link.peer().role() == Role::Client {
-            let message = codec::decode(frame, self.frame_bytes_max).map_err(|error| error.to_string())?;
+            let message = codec::decode_message(frame, self.frame_bytes_max).map_err(|error| error.to_string())?;
             if access::admit(handle.access(), link, &message) {
                 self.handle_client_message(handle, link, message, round);
             }
@@ -145,45 +141,50 @@ impl QuicDispatcher {
         }
     }
 
-    fn handle_client_message(&self, handle: &Handle, link: &Link, message: ClientMessage, round: &mut Round) {
+    fn handle_client_message(&self, handle: &Handle, link: &Link, message: ClientFrame, round: &mut Round) {
         match message {
-            ClientMessage::Request { ticket, request } => {
-                handle.submit_to(request, link.clone(), ticket);
+            ClientFrame::Request { ticket, request, terms, own, lease_us } => {
+                let terms = terms.map(|terms| Box::new(Terms::from(*terms)));
+                handle.submit_native(request, terms, own, link.clone(), ticket, lease_us);
             }
-            ClientMessage::Scan { ticket, scan } => round.push((ticket, scan)),
-            ClientMessage::Where { ticket, key } => {
-                send_to_client(link, &ServerMessage::Where { ticket, whereabouts: handle.whereabouts(&key) });
+            ClientFrame::Scan { ticket, scan } => round.push((ticket, scan)),
+            ClientFrame::Where { ticket, key } => {
+                let (whereabouts, policy) = (handle.whereabouts(&key), handle.as_member().policy_of(&key));
+                send_to_client(link, &ServerFrame::Where { ticket, whereabouts, policy });
             }
-            ClientMessage::Status { ticket } | ClientMessage::Scrub { ticket } => {
-                let scrub = matches!(message, ClientMessage::Scrub { .. });
+            ClientFrame::Status { ticket } | ClientFrame::Scrub { ticket } => {
+                let scrub = matches!(message, ClientFrame::Scrub { .. });
                 let (handle, link) = (handle.clone(), link.clone());
                 self.runtime.spawn(async move {
                     for lane in handle.lanes().iter().filter(|_| scrub) {
                         lane.notify(Arrival::News(News::Scrub));
                     }
                     let status = Box::new(handle.status().await);
-                    send_to_client(&link, &ServerMessage::Status { ticket, status });
+                    send_to_client(&link, &ServerFrame::Status { ticket, status });
                 });
             }
-            ClientMessage::Explain { ticket, key } => {
+            ClientFrame::Explain { ticket, key } => {
                 let (handle, link) = (handle.clone(), link.clone());
                 self.runtime.spawn(async move {
                     let known = handle.explain(key).await.map(Box::new);
-                    send_to_client(&link, &ServerMessage::Explained { ticket, known });
+                    send_to_client(&link, &ServerFrame::Explained { ticket, known });
                 });
             }
-            ClientMessage::Fault { ticket, order } => {
+            ClientFrame::Fault { ticket, order } => {
                 let (handle, link) = (handle.clone(), link.clone());
                 self.runtime.spawn(async move {
                     let status = handle.fault(order, link.peer().name()).await.map(Box::new);
                     let doom = status.as_ref().ok().and_then(|status| status.soon);
-                    send_to_client(&link, &ServerMessage::Fault { ticket, status });
+                    send_to_client(&link, &ServerFrame::Fault { ticket, status });
                     if let Some(doom) = doom {
                         faults::meet(doom, &link).await;
                     }
                 });
             }
-            ClientMessage::Layout { ticket } => send_to_client(link, &layout_reply(handle, ticket)),
+            ClientFrame::Layout { ticket } => send_to_client(link, &layout_reply(handle, ticket)),
+            ClientFrame::Changes { ticket, query } => {
+                crate::host::runtime::spawn(access::changes_for_user(handle.clone(), link.clone(), ticket, query));
+            }
         }
     }
 }
@@ -300,60 +301,10 @@ impl<'a> Sorted<'a> {
     }
 }
 
-#[doc(hidden)]
-pub use QuicDispatcher as Reception;
-
-fn layout_reply(handle: &Handle, ticket: u64) -> ServerMessage {
+fn layout_reply(handle: &Handle, ticket: u64) -> ServerFrame {
     let view = handle.view();
     let up = view.layout.members.iter().map(|member| view.is_up(member.id)).collect();
-    ServerMessage::Layout { ticket, layout: (*view.layout).clone(), up }
-}
-
-/// Handles a client's message of at most `bytes_max` bytes. Returns the reason if it is not acceptable.
-fn handle_message_v7(handle: &Handle, link: &Link, message: ClientMessageV7, bytes_max: usize) -> Result<(), String> {
-    const NO_REQUEST: &str = "only a request can have a lease";
-    let (message, lease_us) = match message {
-        ClientMessageV7::Leased { lease_us, frame } if codec::is_v7(&frame) => {
-            (codec::decode_v7::<ClientMessageV7>(&frame, bytes_max).map_err(|error| error.to_string())?, Some(lease_us))
-        }
-        ClientMessageV7::Leased { lease_us, frame } => {
-            let message: ClientMessage = codec::decode(&frame, bytes_max).map_err(|error| error.to_string())?;
-            if access::admit(handle.access(), link, &message) {
-                let ClientMessage::Request { ticket, request } = message else { return Err(NO_REQUEST.to_owned()) };
-                handle.submit_native(request, (None, None), link.clone(), ticket, Some(lease_us));
-            }
-            return Ok(());
-        }
-        message => (message, None),
-    };
-    let (ticket, request, terms, own) = match message {
-        ClientMessageV7::Request { ticket, request, terms } => (ticket, request, terms, None),
-        ClientMessageV7::RequestWithChoices { ticket, request, terms, own } => (ticket, request, terms, Some(own)),
-        ClientMessageV7::Where { ticket, key } if lease_us.is_none() => {
-            if access::admit(handle.access(), link, &ClientMessage::Where { ticket, key: key.clone() }) {
-                let message = ServerMessage::Where { ticket, whereabouts: handle.whereabouts(&key) };
-                send_with_policy(link, message, handle.as_member().policy_of(&key));
-            }
-            return Ok(());
-        }
-        ClientMessageV7::Layout { ticket } if lease_us.is_none() => {
-            if access::admit(handle.access(), link, &ClientMessage::Layout { ticket }) {
-                send_with_fitness(link, layout_reply(handle, ticket), handle.fitness());
-            }
-            return Ok(());
-        }
-        ClientMessageV7::Changes { ticket, query } if lease_us.is_none() => {
-            crate::host::runtime::spawn(access::changes_for_user(handle.clone(), link.clone(), ticket, query));
-            return Ok(());
-        }
-        _ => return Err(NO_REQUEST.to_owned()),
-    };
-    if access::admit_terms(handle.access(), link, ticket, &request, &terms) {
-        // A client that only names its options asks for no proof.
-        let terms = if own.is_some() { Terms::from(terms).unless_default() } else { Some(Box::new(terms.into())) };
-        handle.submit_native(request, (terms, own), link.clone(), ticket, lease_us);
-    }
-    Ok(())
+    ServerFrame::Layout { ticket, layout: (*view.layout).clone(), up, fitness: handle.fitness() }
 }
 
 #[cfg(test)]

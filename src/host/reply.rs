@@ -11,13 +11,11 @@ use super::handle::Handle;
 use super::request_metrics::InFlight;
 use super::telemetry::Phases;
 use super::{clock, submit};
-use crate::data::choices::KeyPolicy;
 use crate::data::op::{self, Request, RequestError, Response, ScanPage};
 use crate::data::terms::{Proof, Terms, UnitAction};
 use crate::net::link::{Link, SendError};
 use crate::node::coordinator::AWAITED_US;
-use crate::wire::carriers::scan::feed_page;
-use crate::wire::client::{Fitness, ServerMessage, ServerMessageV7};
+use crate::wire::client::ServerFrame;
 use crate::wire::codec;
 use crate::wire::feed::Changes;
 use crate::wire::frame::{Class, FrameError};
@@ -382,15 +380,15 @@ impl ScanReplyTo {
         match self {
             // The caller may have stopped waiting.
             ScanReplyTo::Door(reply) => drop(reply.send(page)),
-            ScanReplyTo::Native { link, ticket } => send_to_client(&link, &ServerMessage::ScanPage { ticket, page }),
+            ScanReplyTo::Native { link, ticket } => send_to_client(&link, &ServerFrame::ScanPage { ticket, page }),
         }
     }
 }
 
 /// Sends a message to a native client. If the link's queue is full, the message is dropped and the client times out.
-pub fn send_to_client(link: &Link, message: &ServerMessage) {
+pub(super) fn send_to_client(link: &Link, message: &ServerFrame) {
     // The error has already been logged.
-    let _ = try_send_to_client(link, &codec::encode(message));
+    let _ = try_send_to_client(link, &codec::encode_message(message));
 }
 
 /// Sends a response to a native client, or the error that it is too large.
@@ -398,57 +396,24 @@ fn send_response(link: &Link, ticket: u64, mut response: Response, proof: Option
     if response.result.as_ref().is_ok_and(|reply| reply_bytes(reply) > ANSWER_BYTES_MAX) {
         response = response.too_large(ANSWER_BYTES_MAX as u64);
     }
-    // A policy can give terms to the request of a client that knows none.
-    let version = link.protocol().version();
-    let (frame, response) = match proof.filter(|_| Capability::Terms.is_in(version)).map(|proof| *proof) {
-        Some(ref proof @ Proof { policy: Some(ref policy), .. }) if Capability::LevelPolicies.is_in(version) => {
-            let message = ServerMessage::Response { ticket, response: response.clone() };
-            (frame_with_policy(message, proof.clone(), policy), response)
-        }
-        Some(proof) => {
-            let message = ServerMessageV7::Response { ticket, response, proof };
-            let (frame, ServerMessageV7::Response { response, .. }) = (codec::encode_v7(&message), message) else {
-                return;
-            };
-            (frame, response)
-        }
-        None => {
-            let message = ServerMessage::Response { ticket, response };
-            let (frame, ServerMessage::Response { response, .. }) = (codec::encode(&message), message) else { return };
-            (frame, response)
-        }
-    };
-    if let Err(SendError::Unframeable(FrameError::TooLarge { max, .. })) = try_send_to_client(link, &frame) {
-        send_to_client(link, &ServerMessage::Response { ticket, response: response.too_large(max as u64) });
+    let policy = proof.as_ref().and_then(|proof| proof.policy.clone());
+    let message = ServerFrame::Response { ticket, response, proof, policy };
+    if let Err(SendError::Unframeable(FrameError::TooLarge { max, .. })) =
+        try_send_to_client(link, &codec::encode_message(&message))
+        && let ServerFrame::Response { response, .. } = message
+    {
+        send_to_client(link, &ServerFrame::plain(ticket, response.too_large(max as u64)));
     }
-}
-
-/// Like [`send_to_client`], for a client of protocol 8 that has asked for the policy of a key too.
-pub(super) fn send_with_policy(link: &Link, message: ServerMessage, policy: Option<Arc<KeyPolicy>>) {
-    let Some(policy) = policy else { return send_to_client(link, &message) };
-    // The error has already been logged.
-    let _ = try_send_to_client(link, &frame_with_policy(message, Proof::default(), &policy));
-}
-
-/// Like [`send_to_client`], for a client of protocol 9 that has asked for this node's fitness too.
-pub(super) fn send_with_fitness(link: &Link, message: ServerMessage, fitness: Fitness) {
-    let message = ServerMessageV7::WithFitness { message: Box::new(message), fitness };
-    // The error has already been logged.
-    let _ = try_send_to_client(link, &codec::encode_v7(&message));
 }
 
 /// Sends a page of the change feed, or the error that it is too large.
 pub(super) fn send_changes(link: &Link, ticket: u64, changes: Result<Changes, RequestError>) {
-    let frame = codec::encode(&ServerMessage::ScanPage { ticket, page: changes.map(|changes| feed_page(&changes)) });
+    let frame = codec::encode_message(&ServerFrame::Changes { ticket, changes });
     if let Err(SendError::Unframeable(FrameError::TooLarge { max, .. })) = try_send_to_client(link, &frame) {
         let text =
             format!("the page exceeds {max} bytes (setting quic.frame_size_max): use a lower count or more shards");
-        send_to_client(link, &ServerMessage::ScanPage { ticket, page: Err(RequestError::Protocol(text)) });
+        send_to_client(link, &ServerFrame::Changes { ticket, changes: Err(RequestError::Protocol(text)) });
     }
-}
-
-fn frame_with_policy(message: ServerMessage, proof: Proof, policy: &KeyPolicy) -> Bytes {
-    codec::encode_v7(&ServerMessageV7::WithPolicy { message: Box::new(message), proof, policy: policy.clone() })
 }
 
 fn try_send_to_client(link: &Link, frame: &Bytes) -> Result<(), SendError> {
@@ -472,6 +437,3 @@ pub fn reply_bytes(reply: &op::Reply) -> usize {
         _ => 0,
     }
 }
-
-#[doc(hidden)]
-pub use send_to_client as say;

@@ -1,6 +1,8 @@
 //! Messages between a native client and a node. One connection carries many requests at once, and tickets match the
 //! replies to them.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -11,18 +13,27 @@ use crate::data::terms::{Proof, Terms};
 use crate::data::token::SessionToken;
 use crate::ring::layout::Layout;
 use crate::wire::fault::{FaultOrder, FaultStatus};
-use crate::wire::feed::Query;
+use crate::wire::feed::{Changes, Query};
 use crate::wire::status::{KeyStatus, NodeStatus};
 
 /// A request from a client. The client chooses `ticket`, which must be unique among its in-flight requests on the
 /// connection.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub enum ClientMessage {
+pub(crate) enum ClientFrame {
     /// Runs an operation on one key.
-    Request { ticket: u64, request: Request },
+    Request {
+        ticket: u64,
+        request: Request,
+        /// A request with terms, even the default ones, asks for a proof.
+        terms: Option<Box<ClientTerms>>,
+        /// The options that the request names itself, if its consistency does not show them.
+        own: Option<Choices>,
+        /// The node may create the write only within this time of its sending.
+        lease_us: Option<u64>,
+    },
     /// Reads one page of a partition's keys.
     Scan { ticket: u64, scan: ScanRequest },
-    /// Asks for a key's slot, partition, owners and fallback nodes.
+    /// Asks for a key's slot, partition, owners, fallback nodes and policy.
     Where { ticket: u64, key: Key },
     /// Asks for the node's status.
     Status { ticket: u64 },
@@ -31,18 +42,30 @@ pub enum ClientMessage {
     /// Starts a scrub, in which the node compares all its rows with those of the other owners. The reply is a node
     /// status that shows the scrub's progress.
     Scrub { ticket: u64 },
-    /// Asks for the layout and the liveness of its members.
+    /// Asks for the layout, the liveness of its members and the node's [`Fitness`].
     Layout { ticket: u64 },
     /// Injects or heals a fault, if the node allows fault injection.
     Fault { ticket: u64, order: FaultOrder },
+    /// Reads the change feed.
+    Changes { ticket: u64, query: Query },
 }
 
-/// A node's reply to the [`ClientMessage`] with the same `ticket`.
+impl ClientFrame {
+    /// Returns the message for a request that has no terms, no options of its own and no lease.
+    pub fn plain(ticket: u64, request: Request) -> Self {
+        Self::Request { ticket, request, terms: None, own: None, lease_us: None }
+    }
+}
+
+/// A node's reply to the [`ClientFrame`] with the same `ticket`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub enum ServerMessage {
+pub(crate) enum ServerFrame {
     Response {
         ticket: u64,
         response: Response,
+        proof: Option<Box<Proof>>,
+        /// The policy of the request's key. Only a response with a proof has one.
+        policy: Option<Arc<KeyPolicy>>,
     },
     ScanPage {
         ticket: u64,
@@ -51,6 +74,7 @@ pub enum ServerMessage {
     Where {
         ticket: u64,
         whereabouts: KeyLocation,
+        policy: Option<Arc<KeyPolicy>>,
     },
     Status {
         ticket: u64,
@@ -65,12 +89,37 @@ pub enum ServerMessage {
         ticket: u64,
         layout: Layout,
         up: Vec<bool>,
+        fitness: Fitness,
     },
     /// All injected faults that are now active at the node, or the reason why it rejected the fault injection command.
     Fault {
         ticket: u64,
         status: Result<Box<FaultStatus>, RequestError>,
     },
+    Changes {
+        ticket: u64,
+        changes: Result<Changes, RequestError>,
+    },
+}
+
+impl ServerFrame {
+    /// Returns the message for a response that has no proof.
+    pub fn plain(ticket: u64, response: Response) -> Self {
+        Self::Response { ticket, response, proof: None, policy: None }
+    }
+
+    pub fn ticket(&self) -> u64 {
+        match self {
+            Self::Response { ticket, .. }
+            | Self::ScanPage { ticket, .. }
+            | Self::Where { ticket, .. }
+            | Self::Status { ticket, .. }
+            | Self::Explained { ticket, .. }
+            | Self::Layout { ticket, .. }
+            | Self::Fault { ticket, .. }
+            | Self::Changes { ticket, .. } => *ticket,
+        }
+    }
 }
 
 /// The terms that a native client may ask for. Unlike a frontend in the node, it cannot open a serial unit.
@@ -80,60 +129,12 @@ pub(crate) struct ClientTerms {
     pub max_age_ms: Option<u64>,
     pub session: Option<SessionToken>,
     pub if_equal: Option<Bytes>,
-    /// The options that the request names itself, if its consistency does not show them. They travel beside the terms,
-    /// because protocol 7 has no place for them.
-    #[serde(skip)]
-    pub own: Option<Choices>,
-}
-
-impl ClientTerms {
-    /// Returns false if a node that knows neither terms nor policies meets these terms.
-    pub fn asks_for_guarantee(&self) -> bool {
-        self.serial == Some(true) || self.max_age_ms.is_some() || self.session.is_some() || self.if_equal.is_some()
-    }
 }
 
 impl From<ClientTerms> for Terms {
-    fn from(ClientTerms { serial, max_age_ms, session, if_equal, .. }: ClientTerms) -> Self {
+    fn from(ClientTerms { serial, max_age_ms, session, if_equal }: ClientTerms) -> Self {
         Self { serial, max_age_ms, session, if_equal, ..Self::default() }
     }
-}
-
-/// A request that needs a client link of version 7. A later release may only append variants.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub(crate) enum ClientMessageV7 {
-    Request {
-        ticket: u64,
-        request: Request,
-        terms: ClientTerms,
-    },
-    /// This and the following variant need a client link of version 8.
-    RequestWithChoices {
-        ticket: u64,
-        request: Request,
-        terms: ClientTerms,
-        own: Choices,
-    },
-    /// Like [`ClientMessage::Where`], and also asks for the key's policy.
-    Where {
-        ticket: u64,
-        key: Key,
-    },
-    /// The encoded message of a write that the node may create only within `lease_us` of its sending. This and the following
-    /// variant need a client link of version 9.
-    Leased {
-        lease_us: u64,
-        frame: Bytes,
-    },
-    /// Like [`ClientMessage::Layout`], and also asks for the node's [`Fitness`].
-    Layout {
-        ticket: u64,
-    },
-    /// Reads the change feed, and needs a client link of version 9. The reply is a [`ServerMessage::ScanPage`].
-    Changes {
-        ticket: u64,
-        query: Query,
-    },
 }
 
 /// A node's advice about where to send requests.
@@ -144,23 +145,19 @@ pub(crate) struct Fitness {
     pub yielding: Vec<NodeId>,
 }
 
-/// A node's reply to a [`ClientMessageV7`]. A response without a proof may also be a [`ServerMessage::Response`].
+// Only the tests of `codec` and the fuzz targets use the following types.
+#[cfg(test)]
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub(crate) enum ServerMessageV7 {
-    Response {
-        ticket: u64,
-        response: Response,
-        proof: Proof,
-    },
-    /// The reply about a key that has a policy. It needs a client link of version 8.
-    WithPolicy {
-        message: Box<ServerMessage>,
-        proof: Proof,
-        policy: KeyPolicy,
-    },
-    /// Answers [`ClientMessageV7::Layout`].
-    WithFitness {
-        message: Box<ServerMessage>,
-        fitness: Fitness,
-    },
+pub(crate) enum ClientMessage {
+    Request { ticket: u64, request: Request },
 }
+#[cfg(test)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) enum ServerMessage {
+    Response { ticket: u64, response: Response },
+}
+#[cfg(not(test))]
+#[allow(unused_imports, reason = "only the fuzz targets use them")]
+pub(crate) use {ClientFrame as ClientMessage, ServerFrame as ServerMessage};
+#[allow(unused_imports, reason = "only the fuzz targets use them")]
+pub(crate) use {ClientFrame as ClientMessageV7, ServerFrame as ServerMessageV7};

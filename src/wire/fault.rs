@@ -8,6 +8,7 @@
 #![warn(missing_docs)]
 
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -63,6 +64,13 @@ pub enum FaultOrder {
         /// The duration of the clock shift in milliseconds, or `None` to last until healed.
         for_ms: Option<u64>,
     },
+    /// Slows the node's store down. Each delay is at most a second, and two zeros remove the fault.
+    SlowDisk {
+        /// The delays that are added to the store's calls.
+        delays: DiskDelays,
+        /// The duration of the fault in milliseconds, or `None` to last until healed.
+        for_ms: Option<u64>,
+    },
 }
 
 /// A disturbance of the packets between two nodes.
@@ -92,14 +100,20 @@ pub enum NetworkFault {
         /// The maximum extra delay in microseconds.
         us: u32,
     },
+    /// Limits the rate of the outgoing packets.
+    Bandwidth {
+        /// The rate, from 100 kbit/s to 100 Gbit/s, or 0 to remove the limit.
+        bits_per_s: u64,
+    },
 }
 
 /// The injected faults that are active at a node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct FaultStatus {
-    /// The active network faults. A loss above [`PPM_MAX`] stands for a fault from [`FaultOrder::bandwidth`] or
-    /// [`FaultOrder::slow_disk`].
+    /// The active network faults.
     pub network: Vec<PeerFault>,
+    /// The delays of the store, if it is slowed down.
+    pub slow_disk: Option<DiskFault>,
     /// The wall clock offset, if there is one.
     pub clock: Option<ClockFault>,
     /// The injected pause, kill or wipe that the node carries out just after sending this status, if any.
@@ -131,8 +145,8 @@ pub(crate) struct BandwidthFault {
 }
 
 /// The delays of a slow disk.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize)]
-pub(crate) struct DiskDelays {
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DiskDelays {
     /// The delay of each read that misses the store's cache.
     pub read_us: u32,
     /// The delay of each commit and sync.
@@ -140,10 +154,13 @@ pub(crate) struct DiskDelays {
 }
 
 /// An active slow disk.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
-pub(crate) struct DiskFault {
-    #[serde(flatten)]
-    pub delays: DiskDelays,
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DiskFault {
+    /// See [`DiskDelays::read_us`].
+    pub read_us: u32,
+    /// See [`DiskDelays::write_us`].
+    pub write_us: u32,
+    /// The remaining time in milliseconds, or `None` if the fault lasts until healed.
     pub left_ms: Option<u64>,
 }
 
@@ -200,15 +217,39 @@ impl FaultOrder {
         Self::Network { peers: peers.into_iter().collect(), faults: faults.into_iter().collect(), for_ms }
     }
 
+    /// Returns an order that limits the rate at which the receiving node sends to each of `peers`.
+    pub fn bandwidth(peers: impl IntoIterator<Item = NodeId>, bits_per_s: u64, for_ms: Option<u64>) -> Self {
+        Self::network(peers, [NetworkFault::Bandwidth { bits_per_s }], for_ms)
+    }
+
+    /// Returns a [`FaultOrder::SlowDisk`] order.
+    pub fn slow_disk(read: Duration, write: Duration, for_ms: Option<u64>) -> Self {
+        let [read_us, write_us] = [read, write].map(|delay| u32::try_from(delay.as_micros()).unwrap_or(u32::MAX));
+        Self::SlowDisk { delays: DiskDelays { read_us, write_us }, for_ms }
+    }
+
     /// Returns true if the order is idempotent. Other orders must not be resent when no reply arrives.
     pub fn is_repeatable(&self) -> bool {
-        matches!(self, Self::Network { .. } | Self::Heal | Self::HealPeers { .. } | Self::Clock { .. })
+        !matches!(self, Self::Pause { .. } | Self::Kill | Self::Wipe)
     }
 }
 
 impl FaultStatus {
     /// Returns true if no injected fault is active or pending.
     pub fn is_healed(&self) -> bool {
-        self.network.is_empty() && self.clock.is_none() && self.soon.is_none()
+        self.network.is_empty() && self.slow_disk.is_none() && self.clock.is_none() && self.soon.is_none()
+    }
+
+    /// Returns the network faults except the bandwidth limits, which the status page lists separately.
+    pub(crate) fn packet_faults(&self) -> impl Iterator<Item = &PeerFault> {
+        self.network.iter().filter(|entry| !matches!(entry.fault, NetworkFault::Bandwidth { .. }))
+    }
+
+    pub(crate) fn bandwidths(&self) -> Vec<BandwidthFault> {
+        let limit = |entry: &PeerFault| {
+            let NetworkFault::Bandwidth { bits_per_s } = entry.fault else { return None };
+            Some(BandwidthFault { name: entry.name.clone(), bits_per_s, left_ms: entry.left_ms })
+        };
+        self.network.iter().filter_map(limit).collect()
     }
 }

@@ -85,6 +85,8 @@ pub(crate) enum Question {
     Subscribers { topic: Topic, channels: Vec<Bytes> },
     /// Lists the matching channels or patterns that have a subscriber.
     Names { topic: Topic, pattern: Option<Bytes> },
+    /// Reports that a member has named RESP ports to a Sentinel or cluster client. The answer is empty.
+    Discovered,
 }
 
 /// The answer to a [`Question`].

@@ -50,7 +50,6 @@ pub(super) fn status_json(status: &NodeStatus) -> Value {
             page["faults"]["network"][at]["peer"] = fault.peer.to_string().into();
         }
         page["faults"]["bandwidth"] = serde_json::json!(faults.bandwidths());
-        page["faults"]["slow_disk"] = serde_json::json!(faults.slow_disk());
     }
     page
 }

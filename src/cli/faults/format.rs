@@ -5,12 +5,12 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::render;
-use crate::wire::fault::{BandwidthFault, FaultStatus, NetworkFault, PeerFault};
+use crate::wire::fault::{FaultStatus, NetworkFault, PeerFault};
 
 /// Returns one line per active fault. Each line follows the node's name: `is cut off from n2 (18.2 s left)`.
 pub fn lines(faults: &FaultStatus) -> Vec<String> {
     let mut lines = Vec::new();
-    for fault in faults.packet_faults() {
+    for fault in &faults.network {
         let (peer, left) = (&fault.peer, left(fault.left_ms));
         let other = |wanted: NetworkFault| {
             faults.network.iter().any(|other| {
@@ -27,13 +27,11 @@ pub fn lines(faults: &FaultStatus) -> Vec<String> {
             NetworkFault::Duplicate { ppm } => format!("sends {} of its packets to {name} twice ({left})", share(ppm)),
             NetworkFault::Delay { us } => format!("sends to {name} {} late ({left})", micros(us)),
             NetworkFault::Jitter { us } => format!("sends to {name} out of order, up to {} late ({left})", micros(us)),
+            NetworkFault::Bandwidth { bits_per_s } => format!("sends to {name} at up to {} ({left})", rate(bits_per_s)),
         });
     }
-    for limit in faults.bandwidths() {
-        lines.push(format!("sends to {} at up to {} ({})", limit.name, rate(limit.bits_per_s), left(limit.left_ms)));
-    }
-    if let Some(disk) = faults.slow_disk() {
-        let [read, write] = [disk.delays.read_us, disk.delays.write_us].map(|us| Duration::from_micros(us.into()));
+    if let Some(disk) = faults.slow_disk {
+        let [read, write] = [disk.read_us, disk.write_us].map(|us| Duration::from_micros(us.into()));
         lines.push(format!("has a slow disk, {} ({})", disk_delays(read, write), left(disk.left_ms)));
     }
     if let Some(clock) = faults.clock {
@@ -62,23 +60,24 @@ pub fn counts(faults: &FaultStatus) -> Option<String> {
 
 /// Formats a node's active faults and packet counts as JSON.
 pub fn json(faults: &FaultStatus) -> Value {
-    let network = |fault: &PeerFault| {
-        let (kind, size) = match fault.fault {
+    let (mut network, mut bandwidth) = (Vec::new(), Vec::new());
+    for PeerFault { name, fault, left_ms, .. } in &faults.network {
+        let (kind, size) = match *fault {
             NetworkFault::CutOut => ("cut_out", Value::Null),
             NetworkFault::CutIn => ("cut_in", Value::Null),
             NetworkFault::Loss { ppm } => ("loss_ppm", ppm.into()),
             NetworkFault::Duplicate { ppm } => ("duplicate_ppm", ppm.into()),
             NetworkFault::Delay { us } => ("delay_us", us.into()),
             NetworkFault::Jitter { us } => ("jitter_us", us.into()),
+            NetworkFault::Bandwidth { bits_per_s } => {
+                bandwidth.push(json!({ "peer": name, "bits_per_s": bits_per_s, "left_ms": left_ms }));
+                continue;
+            }
         };
-        json!({ "peer": fault.name, "fault": kind, "size": size, "left_ms": fault.left_ms })
-    };
-    let network: Value = faults.packet_faults().map(network).collect();
-    let limit =
-        |limit: BandwidthFault| json!({ "peer": limit.name, "bits_per_s": limit.bits_per_s, "left_ms": limit.left_ms });
-    let bandwidth: Value = faults.bandwidths().into_iter().map(limit).collect();
+        network.push(json!({ "peer": name, "fault": kind, "size": size, "left_ms": left_ms }));
+    }
     json!({
-        "network": network, "bandwidth": bandwidth, "slow_disk": faults.slow_disk(), "clock": faults.clock,
+        "network": network, "bandwidth": bandwidth, "slow_disk": faults.slow_disk, "clock": faults.clock,
         "packets": faults.counts,
     })
 }
@@ -127,8 +126,7 @@ fn left(ms: Option<u64>) -> String {
 mod tests {
     use super::*;
     use crate::data::id::NodeId;
-    use crate::wire::carriers::fault::{bandwidth, slow_disk_entries};
-    use crate::wire::fault::{ClockFault, DiskDelays, DiskFault};
+    use crate::wire::fault::{ClockFault, DiskFault};
 
     #[test]
     fn each_fault_has_a_line_and_a_two_way_cut_has_one() {
@@ -170,10 +168,10 @@ mod tests {
 
     #[test]
     fn limits_are_shown_as_themselves_and_not_as_packet_loss() {
-        let disk = DiskFault { delays: DiskDelays { read_us: 500, write_us: 20_000 }, left_ms: Some(2_000) };
-        let mut network = slow_disk_entries(NodeId(1), "n1", disk).to_vec();
-        network.push(PeerFault { peer: NodeId(2), name: "n2".into(), fault: bandwidth(2_500_000), left_ms: None });
-        let faults = FaultStatus { network, ..FaultStatus::default() };
+        let disk = DiskFault { read_us: 500, write_us: 20_000, left_ms: Some(2_000) };
+        let fault = NetworkFault::Bandwidth { bits_per_s: 2_500_000 };
+        let network = vec![PeerFault { peer: NodeId(2), name: "n2".into(), fault, left_ms: None }];
+        let faults = FaultStatus { network, slow_disk: Some(disk), ..FaultStatus::default() };
         assert_eq!(
             lines(&faults),
             [

@@ -7,7 +7,6 @@ use super::super::args::faults::{FaultsVerb, LimitVerb, Nodes, SidesArgs};
 use super::render;
 use crate::data::id::NodeId;
 use crate::ring::layout::{Layout, Member};
-use crate::wire::carriers::fault::bandwidth;
 use crate::wire::fault::{FaultOrder, NetworkFault};
 
 /// The per-node commands that implement one `tidewater faults` invocation.
@@ -85,7 +84,7 @@ pub fn plan_limit(verb: &LimitVerb, layout: &Layout) -> Result<Plan, CliError> {
     match verb {
         LimitVerb::Bandwidth(args) => {
             let title = format!("bandwidth {}", super::format::rate(args.bits_per_s));
-            let faults = vec![bandwidth(args.bits_per_s)];
+            let faults = vec![NetworkFault::Bandwidth { bits_per_s: args.bits_per_s }];
             sides(layout, &args.left, &args.right, &args.sides, &title, AppliedAt::Sender(faults))
         }
         LimitVerb::SlowDisk(args) => {

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use super::Calls;
 use crate::client::error::ClientError;
-use crate::client::link::{CallFailure, LateReply, WaitLimits};
-use crate::client::messages::{Outgoing, Received};
+use crate::client::link::{CallFailure, LateReply, Received, WaitLimits};
 use crate::data::consistency::Receipt;
 use crate::data::id::OpId;
 use crate::data::op::{Outcome, RequestError};
 use crate::net::entropy;
 use crate::ring::layout::Member;
 use crate::wire::carriers::signal::Signal;
+use crate::wire::client::{ClientFrame, ServerFrame};
 
 /// The timeout sent to a node is a tenth shorter than the client's wait, so the node's timeout error arrives in time.
 const RETURN_SHARES: u32 = 10;
@@ -57,10 +57,10 @@ impl FailedAttempt {
 impl Calls {
     /// Makes one attempt at one member and records the result in the pool.
     #[expect(clippy::result_large_err, reason = "a reply holds a receipt too, so a box would save little")]
-    pub(super) async fn ask_member<M: Into<Outgoing>>(
+    pub(super) async fn ask_member(
         &self,
         member: &Member,
-        build_message: impl FnOnce(u64, Duration) -> M,
+        build_message: impl FnOnce(u64, Duration) -> ClientFrame,
         limits: WaitLimits,
     ) -> Result<Received, FailedAttempt> {
         let (began, longest) = (entropy::instant(), limits.longest);
@@ -76,9 +76,13 @@ impl Calls {
         let left = longest.saturating_sub(entropy::instant() - began);
         let limits = WaitLimits { longest: left, ..limits };
         match link.call(|ticket| build_message(ticket, left - left / RETURN_SHARES), limits).await {
-            Ok(message) => {
-                self.pool.handle_answer(member.id, message.fitness.as_deref(), entropy::instant());
-                Ok(message)
+            Ok(received) => {
+                let fitness = match &received.message {
+                    ServerFrame::Layout { fitness, .. } => Some(fitness),
+                    _ => None,
+                };
+                self.pool.handle_answer(member.id, fitness, entropy::instant());
+                Ok(received)
             }
             Err(CallFailure::Silent(late)) => {
                 let waited = entropy::instant() - began;

@@ -19,7 +19,7 @@ use crate::data::op::Key;
 use crate::net::{entropy, task};
 use crate::ring::layout::{Layout, Member};
 use crate::ring::view::View;
-use crate::wire::client::{ClientMessage, ServerMessage};
+use crate::wire::client::{ClientFrame, ServerFrame};
 
 /// The shortest interval at which an idle client checks the age of its layout.
 const IDLE_CHECK_MIN: Duration = Duration::from_secs(1);
@@ -88,8 +88,8 @@ impl Calls {
             task::spawn(async move {
                 // A node that is cut off would report all others as down.
                 if let Ok(reply) = calls.ask_member(&member, layout_request, limits).await
-                    && reply.fitness.is_some_and(|fitness| fitness.serves)
-                    && let ServerMessage::Layout { layout, up, .. } = reply.message
+                    && let ServerFrame::Layout { layout, up, fitness, .. } = reply.message
+                    && fitness.serves
                 {
                     let _ = calls.learn(layout, up);
                 }
@@ -109,7 +109,7 @@ impl Calls {
             };
             let limits = WaitLimits::alone(self.options.first_try_timeout);
             match self.ask_member(member, layout_request, limits).await.map(|reply| reply.message) {
-                Ok(ServerMessage::Layout { layout, up, .. }) => return self.learn(layout, up),
+                Ok(ServerFrame::Layout { layout, up, .. }) => return self.learn(layout, up),
                 Ok(_) | Err(_) => *failures.entry(member.id).or_insert(0) += 1,
             }
         }
@@ -192,8 +192,8 @@ pub(super) async fn refresh_while_idle(calls: Weak<Calls>, age_max: Duration) {
 
 /// Builds a request for the layout. Callers share this function so that the generic [`Calls::ask_member`] is compiled
 /// once for all of them, not once per closure.
-pub(super) fn layout_request(ticket: u64, _: Duration) -> ClientMessage {
-    ClientMessage::Layout { ticket }
+pub(super) fn layout_request(ticket: u64, _: Duration) -> ClientFrame {
+    ClientFrame::Layout { ticket }
 }
 
 /// Returns the first usable layout from any seed, or else each seed's error. Seeds are contacted at staggered times and
@@ -232,9 +232,9 @@ pub(super) async fn ask_seeds(pool: &Arc<Pool>, options: &ClientOptions) -> Resu
 
 async fn ask_seed(pool: &Arc<Pool>, seed: &str, timeout: Duration) -> Result<ClusterMap, String> {
     let link = pool.seed(seed).await?;
-    let reply = link.call(|ticket| ClientMessage::Layout { ticket }, WaitLimits::alone(timeout)).await;
+    let reply = link.call(|ticket| ClientFrame::Layout { ticket }, WaitLimits::alone(timeout)).await;
     match reply.map(|reply| reply.message) {
-        Ok(ServerMessage::Layout { layout, up, .. }) => ClusterMap::new(layout, up),
+        Ok(ServerFrame::Layout { layout, up, .. }) => ClusterMap::new(layout, up),
         Ok(other) => Err(unexpected("a layout", &other).to_string()),
         Err(CallFailure::Broken { why, .. }) => Err(why),
         Err(_) => Err("no answer".into()),

@@ -21,21 +21,19 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::error::{ClientError, refused, unexpected};
+use super::error::{ClientError, unexpected};
 use super::link::{Transport, WaitLimits};
-use super::messages::{Outgoing, Received};
 use super::options::ClientOptions;
 use super::pool::{Pool, PoolOptions};
 use super::routing::RetryBudget;
+use crate::data::choices::Choices;
 use crate::data::consistency::Receipt;
-use crate::data::failure::{Failure, Feature};
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Op, Outcome, Reply, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::data::rerun::Rerun;
 use crate::data::terms::Proof;
 use crate::net::{entropy, task};
-use crate::wire::carriers::scan::feed_result;
-use crate::wire::client::{ClientMessage, ClientTerms, ServerMessage};
+use crate::wire::client::{ClientFrame, ClientTerms, ServerFrame};
 use crate::wire::feed::{Changes, Query};
 use attempt::FailedAttempt;
 use layout::{ClusterMap, Subject, ask_seeds, refresh_while_idle};
@@ -112,10 +110,12 @@ impl Calls {
 
     /// Runs a request with retries within `timeout`. If `request.fresh` is false on entry, an earlier call has already
     /// sent its operation ID. With `terms`, `proof` receives the proof of the latest attempt that returned one.
+    /// `own` is as in [`ClientFrame::Request`].
     pub async fn request(
         self: &Arc<Self>,
         request: &mut Request,
         terms: Option<&ClientTerms>,
+        own: Option<Choices>,
         proof: &mut Proof,
         timeout: Duration,
     ) -> Result<Success, ClientError> {
@@ -139,21 +139,22 @@ impl Calls {
             let mut answered = tries
                 .ask(Subject::Key(&key), |ticket, left| {
                     asked.timeout_us = u64::try_from(left.as_micros()).unwrap_or(u64::MAX);
-                    Outgoing::Message {
-                        message: ClientMessage::Request { ticket, request: asked.clone() },
-                        terms: terms.cloned(),
-                    }
+                    let (request, terms) = (asked.clone(), terms.cloned().map(Box::new));
+                    ClientFrame::Request { ticket, request, terms, own, lease_us: None }
                 })
                 .await;
-            if let Some(received) = answered.as_mut().ok().and_then(|reply| reply.proof.take()) {
-                *proof = *received;
+            if let Ok(ServerFrame::Response { proof: received, policy, .. }) =
+                answered.as_mut().map(|reply| &mut reply.message)
+                && let Some(received) = received.take()
+            {
+                *proof = Proof { policy: policy.take(), ..*received };
             }
             let has_lapsed = answered.as_ref().is_ok_and(|reply| reply.has_lapsed);
             let failure = match answered.map(|reply| reply.message) {
-                Ok(ServerMessage::Response { response: Response { result: Ok(reply), receipt }, .. }) => {
+                Ok(ServerFrame::Response { response: Response { result: Ok(reply), receipt }, .. }) => {
                     return Ok(Success { reply, receipt, attempts: tries.attempts });
                 }
-                Ok(ServerMessage::Response { response: Response { result: Err(error), receipt }, .. }) => {
+                Ok(ServerFrame::Response { response: Response { result: Err(error), receipt }, .. }) => {
                     let failure = FailedAttempt::refused(error, receipt);
                     FailedAttempt { has_lapsed: has_lapsed || failure.has_lapsed, ..failure }
                 }
@@ -187,14 +188,12 @@ impl Calls {
             let answered = tries
                 .ask(about, |ticket, left| {
                     asked.timeout_us = u64::try_from(left.as_micros()).unwrap_or(u64::MAX);
-                    ClientMessage::Scan { ticket, scan: asked.clone() }
+                    ClientFrame::Scan { ticket, scan: asked.clone() }
                 })
                 .await;
             let failure = match answered.map(|reply| reply.message) {
-                Ok(ServerMessage::ScanPage { page: Ok(page), .. }) => return Ok(page),
-                Ok(ServerMessage::ScanPage { page: Err(error), .. }) => {
-                    FailedAttempt::refused(error, Receipt::default())
-                }
+                Ok(ServerFrame::ScanPage { page: Ok(page), .. }) => return Ok(page),
+                Ok(ServerFrame::ScanPage { page: Err(error), .. }) => FailedAttempt::refused(error, Receipt::default()),
                 Ok(other) => return Err(unexpected("a page", &other)),
                 Err(failure) => failure,
             };
@@ -210,16 +209,14 @@ impl Calls {
             let answered = tries
                 .ask(Subject::Nothing, |ticket, left| {
                     let timeout_us = u64::try_from(left.as_micros()).unwrap_or(u64::MAX);
-                    Outgoing::Changes { ticket, query: Query { timeout_us, ..query.clone() } }
+                    ClientFrame::Changes { ticket, query: Query { timeout_us, ..query.clone() } }
                 })
                 .await;
             let failure = match answered.map(|reply| reply.message) {
-                Ok(ServerMessage::ScanPage { page: Ok(page), .. }) => return feed_result(&page).map_err(refused),
-                Ok(ServerMessage::ScanPage { page: Err(error), .. }) => {
+                Ok(ServerFrame::Changes { changes: Ok(changes), .. }) => return Ok(changes),
+                Ok(ServerFrame::Changes { changes: Err(error), .. }) => {
                     FailedAttempt::refused(error, Receipt::default())
                 }
-                // The link answers in this form for a node of an earlier release.
-                Ok(ServerMessage::Response { .. }) => return Err(refused(Failure::NotFinalized(Feature::Feed).into())),
                 Ok(other) => return Err(unexpected("a page", &other)),
                 Err(failure) => failure,
             };
@@ -231,23 +228,13 @@ impl Calls {
     pub async fn ask_any(
         self: &Arc<Self>,
         key: Option<&Key>,
-        build_message: impl Fn(u64) -> ClientMessage,
+        build_message: impl Fn(u64) -> ClientFrame,
         timeout: Duration,
-    ) -> Result<ServerMessage, ClientError> {
-        Ok(self.ask_for_proof(key, |ticket| build_message(ticket).into(), timeout).await?.message)
-    }
-
-    /// Like [`Self::ask_any`], for a message whose reply may have a proof.
-    pub async fn ask_for_proof(
-        self: &Arc<Self>,
-        key: Option<&Key>,
-        build_message: impl Fn(u64) -> Outgoing,
-        timeout: Duration,
-    ) -> Result<Received, ClientError> {
+    ) -> Result<ServerFrame, ClientError> {
         let mut tries = Attempts::begin(self, timeout, false);
         loop {
             match tries.ask(key.map_or(Subject::Nothing, Subject::Key), |ticket, _| build_message(ticket)).await {
-                Ok(reply) => return Ok(reply),
+                Ok(reply) => return Ok(reply.message),
                 Err(failure) => tries.handle_failure(failure, None).await?,
             }
         }
@@ -255,8 +242,8 @@ impl Calls {
 
     /// Returns a counter from the status of any node, or `None` if that node does not report it.
     pub async fn ask_counter(self: &Arc<Self>, name: &str, timeout: Duration) -> Result<Option<u64>, ClientError> {
-        match self.ask_any(None, |ticket| ClientMessage::Status { ticket }, timeout).await? {
-            ServerMessage::Status { status, .. } => Ok(status.counters.get(name).copied()),
+        match self.ask_any(None, |ticket| ClientFrame::Status { ticket }, timeout).await? {
+            ServerFrame::Status { status, .. } => Ok(status.counters.get(name).copied()),
             other => Err(unexpected("a status", &other)),
         }
     }
@@ -266,10 +253,10 @@ impl Calls {
     pub async fn ask_node(
         self: &Arc<Self>,
         node: NodeId,
-        build_message: impl Fn(u64) -> ClientMessage,
+        build_message: impl Fn(u64) -> ClientFrame,
         tries: u32,
         timeout: Duration,
-    ) -> Result<ServerMessage, ClientError> {
+    ) -> Result<ServerFrame, ClientError> {
         let map = self.map();
         let member = map.layout.member(node).ok_or_else(|| map.unknown(&node.to_string()))?;
         let began = entropy::instant();

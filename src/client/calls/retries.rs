@@ -11,8 +11,7 @@ use super::attempt::FailedAttempt;
 use super::layout::{Subject, layout_request};
 use super::time::is_within_window;
 use crate::client::error::ClientError;
-use crate::client::link::{Failover, LateReply, WaitLimits, late_reply};
-use crate::client::messages::{Outgoing, Received};
+use crate::client::link::{Failover, LateReply, Received, WaitLimits, late_reply};
 use crate::client::routing;
 use crate::data::consistency::Receipt;
 use crate::data::failure::Failure;
@@ -20,7 +19,7 @@ use crate::data::id::{NodeId, OpId};
 use crate::data::op::{Outcome, RequestError, Response};
 use crate::net::entropy;
 use crate::ring::layout::Member;
-use crate::wire::client::ServerMessage;
+use crate::wire::client::{ClientFrame, ServerFrame};
 
 const BACKOFF_BASE: Duration = Duration::from_millis(10);
 const BACKOFF_CAP: Duration = Duration::from_secs(1);
@@ -106,10 +105,10 @@ impl<'a> Attempts<'a> {
 
     /// Makes one attempt at the best node. Returns the late reply to an earlier attempt instead, if one arrives first.
     #[expect(clippy::result_large_err, reason = "a reply holds a receipt too, so a box would save little")]
-    pub(super) async fn ask<M: Into<Outgoing>>(
+    pub(super) async fn ask(
         &mut self,
         about: Subject<'_>,
-        build_message: impl FnOnce(u64, Duration) -> M,
+        build_message: impl FnOnce(u64, Duration) -> ClientFrame,
     ) -> Result<Received, FailedAttempt> {
         if let Some(message) = self.answered.take() {
             return Ok(message);
@@ -152,17 +151,16 @@ impl<'a> Attempts<'a> {
         }
         self.late = late;
         let (pool, replicas, now) = (&self.calls.pool, map.layout.replicas, entropy::instant());
-        let proof = asked.as_ref().ok().and_then(|reply| reply.proof.as_ref());
         // On failure, whether the node would fail other requests too. `None` on success.
         let isolated = match asked.as_ref().map(|reply| &reply.message) {
-            _ if proof.is_some_and(|proof| proof.error.is_some()) => Some(false),
-            Ok(ServerMessage::Response { response: Response { result: Err(error), .. }, .. }) => {
+            Ok(ServerFrame::Response { proof: Some(proof), .. }) if proof.error.is_some() => Some(false),
+            Ok(ServerFrame::Response { response: Response { result: Err(error), .. }, .. }) => {
                 Some(routing::is_isolated(error, replicas) || routing::is_out_of_service(error, &member.name))
             }
-            Ok(ServerMessage::ScanPage { page: Err(error), .. }) => {
+            Ok(ServerFrame::ScanPage { page: Err(error), .. } | ServerFrame::Changes { changes: Err(error), .. }) => {
                 Some(routing::is_out_of_service(error, &member.name))
             }
-            Ok(ServerMessage::Response { response: Response { receipt, .. }, .. }) => {
+            Ok(ServerFrame::Response { response: Response { receipt, .. }, .. }) => {
                 if receipt.took_us >= SLOW_REPLY_US {
                     self.calls.refresh_when_older(REFRESH_GAP_WHILE_SLOW);
                 }
@@ -189,16 +187,16 @@ impl<'a> Attempts<'a> {
     /// Probes a node that is probably down with a layout request, and sends the write only if it answers. Sending the
     /// write directly would leave its outcome unknown.
     #[expect(clippy::result_large_err, reason = "a reply holds a receipt too, so a box would save little")]
-    async fn probe_then_send<M: Into<Outgoing>>(
+    async fn probe_then_send(
         &self,
         member: &Member,
-        build_message: impl FnOnce(u64, Duration) -> M,
+        build_message: impl FnOnce(u64, Duration) -> ClientFrame,
         limits: WaitLimits,
     ) -> Result<Received, FailedAttempt> {
         let began = entropy::instant();
         let brief = WaitLimits::alone(limits.longest.min(self.calls.options.first_try_timeout / 2));
         match self.calls.ask_member(member, layout_request, brief).await.map(|reply| reply.message) {
-            Ok(ServerMessage::Layout { layout, up, .. }) => {
+            Ok(ServerFrame::Layout { layout, up, .. }) => {
                 // An invalid layout still shows that the node is reachable.
                 let _ = self.calls.learn(layout, up);
             }

@@ -13,6 +13,7 @@ use super::*;
 use crate::data::consistency::{Ack, Level, Receipt};
 use crate::data::op::{Outcome, RequestError, Response};
 use crate::net::tls::{ClusterAuthority, Identity, Role};
+use crate::wire::client::Fitness;
 use crate::wire::codec;
 use crate::wire::fault::FaultOrder;
 use crate::wire::frame::FrameError;
@@ -124,37 +125,39 @@ impl Cluster {
         Client::connect_over(Arc::new(self.clone()), options).await.expect("a seed answers")
     }
 
-    fn handle(&self, name: &str, message: ClientMessage) -> Option<ServerMessage> {
+    fn handle(&self, name: &str, message: ClientFrame) -> Option<ServerFrame> {
         self.world(|world| {
             *world.asked.entry(name.to_owned()).or_insert(0) += 1;
             match message {
-                ClientMessage::Layout { ticket } => {
+                ClientFrame::Layout { ticket } => {
                     let layout = world.layout.clone().unwrap_or_else(Self::layout);
-                    Some(ServerMessage::Layout { ticket, layout, up: world.up.clone() })
+                    let fitness = Fitness { serves: true, yielding: Vec::new() };
+                    Some(ServerFrame::Layout { ticket, layout, up: world.up.clone(), fitness })
                 }
-                ClientMessage::Request { ticket, request } => {
+                ClientFrame::Request { ticket, request, .. } => {
                     let response = respond(world, name, request);
-                    Some(ServerMessage::Response { ticket, response })
+                    Some(ServerFrame::plain(ticket, response))
                 }
-                ClientMessage::Scan { ticket, scan } => {
+                ClientFrame::Scan { ticket, scan } => {
                     let after = scan.after.unwrap_or(0);
                     let keys = vec![(Key::new(format!("{}-{after}", scan.partition)), Kind::String)];
                     let next = (after < 2).then_some(after + 1);
-                    Some(ServerMessage::ScanPage { ticket, page: Ok(ScanPage { keys, next }) })
+                    Some(ServerFrame::ScanPage { ticket, page: Ok(ScanPage { keys, next }) })
                 }
-                ClientMessage::Fault { ticket, order: FaultOrder::Heal } => {
+                ClientFrame::Fault { ticket, order: FaultOrder::Heal } => {
                     let status = Err(RequestError::FaultRefused("nothing here".into()));
-                    Some(ServerMessage::Fault { ticket, status })
+                    Some(ServerFrame::Fault { ticket, status })
                 }
-                ClientMessage::Status { ticket } => {
+                ClientFrame::Status { ticket } => {
                     let mut status = NodeStatus::sample(name);
                     status.counters.insert(TIME.into(), world.time_ms());
-                    Some(ServerMessage::Status { ticket, status: Box::new(status) })
+                    Some(ServerFrame::Status { ticket, status: Box::new(status) })
                 }
-                ClientMessage::Fault { .. }
-                | ClientMessage::Where { .. }
-                | ClientMessage::Explain { .. }
-                | ClientMessage::Scrub { .. } => None,
+                ClientFrame::Fault { .. }
+                | ClientFrame::Where { .. }
+                | ClientFrame::Explain { .. }
+                | ClientFrame::Changes { .. }
+                | ClientFrame::Scrub { .. } => None,
             }
         })
     }
@@ -260,7 +263,8 @@ impl FrameSender for FakeWire {
             return Err(SendRefused::TooLarge { size: frame.len() as u64, limit: FRAME_BYTES_MAX as u64 });
         }
         let behavior = self.cluster.world(|world| world.behaviors[&self.node].clone());
-        let message: ClientMessage = codec::decode(frame, FRAME_BYTES_MAX).expect("the client sends valid messages");
+        let message: ClientFrame =
+            codec::decode_message(frame, FRAME_BYTES_MAX).expect("the client sends valid messages");
         let answer = match &behavior {
             Behavior::Down => return Err(SendRefused::Closed),
             Behavior::Silent | Behavior::Stuck => return Ok(()),
@@ -283,7 +287,7 @@ impl FrameSender for FakeWire {
             | Behavior::Refuses(_)
             | Behavior::RefusesMutations(_)
             | Behavior::RefusesAfter(..) => match self.cluster.handle(&self.node, message) {
-                Some(answer) => codec::encode(&answer),
+                Some(answer) => codec::encode_message(&answer),
                 None => return Ok(()),
             },
         };

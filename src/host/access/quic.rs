@@ -4,77 +4,63 @@ use super::Access;
 use crate::data::acl::{Action, Denial};
 use crate::data::consistency::Receipt;
 use crate::data::failure::Failure;
-use crate::data::op::{Request, Response, ScanRequest};
+use crate::data::op::{Response, ScanRequest};
 use crate::host::handle::Handle;
 use crate::host::reply::{send_changes, send_to_client};
 use crate::host::{feed, submit};
 use crate::net::link::Link;
 use crate::wire::admin::{AdminFrame, AdminReply, AdminRequest};
-use crate::wire::client::{ClientMessage, ClientTerms, ServerMessage};
+use crate::wire::client::{ClientFrame, ServerFrame};
 use crate::wire::codec;
 use crate::wire::feed::Query;
 use crate::wire::frame::Class;
 use crate::wire::status::PROBE_PREFIX;
 
 /// Returns true if the client may send `message`. Otherwise sends the refusal.
-pub(in crate::host) fn admit(access: &Access, link: &Link, message: &ClientMessage) -> bool {
+pub(in crate::host) fn admit(access: &Access, link: &Link, message: &ClientFrame) -> bool {
     let check = |action, what| access.link(link).authorize(action, what);
     let audited = |what, detail: &str| check(Action::Maintain, what).map(|()| access.link(link).audit(what, detail));
     let checked = match message {
         // A certificate that names no user may read and write every key.
-        ClientMessage::Request { .. } if link.user().is_none() => return true,
-        ClientMessage::Request { request, .. } => {
-            submit::authorize(&access.link(link).performing(&request.op), &request.key, &request.op, None)
+        ClientFrame::Request { .. } if link.user().is_none() => return true,
+        ClientFrame::Request { request, terms, .. } => {
+            let (caller, key) = (access.link(link).performing(&request.op), &request.key);
+            match terms.as_ref().and_then(|terms| terms.if_equal.as_ref()) {
+                // A comparison reveals the key's value, so it needs the right to read.
+                Some(_) => caller.authorize(Action::ReadWrite(&key.bytes), "write"),
+                None => submit::authorize(&caller, key, &request.op, None),
+            }
         }
-        ClientMessage::Scan { .. } => access.link(link).running("scan").authorize(Action::Scan, "scan"),
-        ClientMessage::Where { key, .. } => {
+        // The feed checks the user's rights itself.
+        ClientFrame::Changes { .. } => return true,
+        ClientFrame::Scan { .. } => access.link(link).running("scan").authorize(Action::Scan, "scan"),
+        ClientFrame::Where { key, .. } => {
             access.link(link).running("tw.where").authorize(Action::Read(&key.bytes), "where")
         }
-        ClientMessage::Explain { key, .. } if key.bytes.starts_with(PROBE_PREFIX) => check(Action::Monitor, "status"),
-        ClientMessage::Explain { key, .. } => check(Action::Read(&key.bytes), "explain"),
-        ClientMessage::Status { .. } => check(Action::Monitor, "status"),
-        ClientMessage::Layout { .. } => check(Action::Connect, "layout"),
-        ClientMessage::Scrub { .. } => audited("scrub", ""),
-        ClientMessage::Fault { order, .. } => audited("fault", &format!("{order:?}")),
+        ClientFrame::Explain { key, .. } if key.bytes.starts_with(PROBE_PREFIX) => check(Action::Monitor, "status"),
+        ClientFrame::Explain { key, .. } => check(Action::Read(&key.bytes), "explain"),
+        ClientFrame::Status { .. } => check(Action::Monitor, "status"),
+        ClientFrame::Layout { .. } => check(Action::Connect, "layout"),
+        ClientFrame::Scrub { .. } => audited("scrub", ""),
+        ClientFrame::Fault { order, .. } => audited("fault", &format!("{order:?}")),
     };
     checked.map_err(|denial| send_to_client(link, &refusal(message, denial))).is_ok()
 }
 
-/// Like [`admit`], for a request with terms. A comparison reveals the key's value, so it needs the right to read.
-pub(in crate::host) fn admit_terms(
-    access: &Access,
-    link: &Link,
-    ticket: u64,
-    request: &Request,
-    terms: &ClientTerms,
-) -> bool {
-    if link.user().is_none() {
-        return true;
-    }
-    let (caller, key) = (access.link(link).performing(&request.op), &request.key);
-    let checked = match terms.if_equal {
-        Some(_) => caller.authorize(Action::ReadWrite(&key.bytes), "write"),
-        None => submit::authorize(&caller, key, &request.op, None),
-    };
-    let refuse = |denial| Response { result: Err(Failure::Denied(denial).into()), receipt: Receipt::default() };
-    checked
-        .map_err(|denial| send_to_client(link, &ServerMessage::Response { ticket, response: refuse(denial) }))
-        .is_ok()
-}
-
 /// Returns the reply that refuses `message`: a failed `Response` if the usual reply type cannot carry an error.
-fn refusal(message: &ClientMessage, denial: Denial) -> ServerMessage {
+fn refusal(message: &ClientFrame, denial: Denial) -> ServerFrame {
     let error = Failure::Denied(denial).into();
     match *message {
-        ClientMessage::Scan { ticket, .. } => ServerMessage::ScanPage { ticket, page: Err(error) },
-        ClientMessage::Explain { ticket, .. } => ServerMessage::Explained { ticket, known: Err(error) },
-        ClientMessage::Fault { ticket, .. } => ServerMessage::Fault { ticket, status: Err(error) },
-        ClientMessage::Request { ticket, .. }
-        | ClientMessage::Where { ticket, .. }
-        | ClientMessage::Status { ticket }
-        | ClientMessage::Scrub { ticket }
-        | ClientMessage::Layout { ticket } => {
-            ServerMessage::Response { ticket, response: Response { result: Err(error), receipt: Receipt::default() } }
+        ClientFrame::Scan { ticket, .. } => ServerFrame::ScanPage { ticket, page: Err(error) },
+        ClientFrame::Explain { ticket, .. } => ServerFrame::Explained { ticket, known: Err(error) },
+        ClientFrame::Fault { ticket, .. } => ServerFrame::Fault { ticket, status: Err(error) },
+        ClientFrame::Changes { ticket, .. } => ServerFrame::Changes { ticket, changes: Err(error) },
+        ClientFrame::Request { ticket, .. }
+        | ClientFrame::Where { ticket, .. }
+        | ClientFrame::Status { ticket }
+        | ClientFrame::Scrub { ticket }
+        | ClientFrame::Layout { ticket } => {
+            ServerFrame::plain(ticket, Response { result: Err(error), receipt: Receipt::default() })
         }
     }
 }
@@ -103,7 +89,7 @@ pub(in crate::host) async fn scan_for_user(handle: Handle, link: Link, round: Ve
     let (tickets, scans): (Vec<_>, Vec<_>) = round.into_iter().unzip();
     for (page, ticket) in handle.scan_round(scans).await.into_iter().zip(tickets) {
         let page = submit::check_page(&handle.access().link(&link).running("scan"), page);
-        send_to_client(&link, &ServerMessage::ScanPage { ticket, page });
+        send_to_client(&link, &ServerFrame::ScanPage { ticket, page });
     }
 }
 

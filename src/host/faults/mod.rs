@@ -35,7 +35,6 @@ use crate::net::link::Link;
 use crate::net::task;
 use crate::ring::view::View;
 use crate::storage::{DiskControl, wipe};
-use crate::wire::carriers::fault::{describe, slow_disk_entries, slow_disk_of};
 use crate::wire::fault::{Doom, FaultOrder, FaultStatus, PeerFault};
 use crate::wire::frame::Class;
 
@@ -109,7 +108,7 @@ impl Faults {
     /// after sending the reply.
     pub async fn take(&self, order: FaultOrder, client: &str, view: &View) -> Result<FaultStatus, RequestError> {
         let refuse = |why: String| RequestError::FaultRefused(format!("{}: {why}", self.name));
-        if self.disk.is_none() && slow_disk_of(&order).is_some() {
+        if self.disk.is_none() && matches!(order, FaultOrder::SlowDisk { .. }) {
             return Err(refuse("this node's store cannot be slowed down".into()));
         }
         let mut found = HashMap::new();
@@ -135,7 +134,7 @@ impl Faults {
             self.apply(&mut state);
             doom
         };
-        tracing::warn!(client, "fault injected: {}", describe(&order));
+        tracing::warn!(client, "fault injected: {order:?}");
         self.changed.notify_one();
         Ok(FaultStatus { soon: doom, ..self.status(view) })
     }
@@ -146,9 +145,13 @@ impl Faults {
         let peer = |(peer, fault, left_ms)| PeerFault { peer, name: view.name_of(peer).to_string(), fault, left_ms };
         let mut network: Vec<PeerFault> = state.plan.network(now_us).map(peer).collect();
         network.sort_by(|one, other| (&one.name, one.fault).cmp(&(&other.name, other.fault)));
-        network
-            .extend(state.plan.disk(now_us).into_iter().flat_map(|disk| slow_disk_entries(self.me, &self.name, disk)));
-        FaultStatus { network, clock: state.plan.clock(now_us), soon: None, counts: self.control.counts() }
+        FaultStatus {
+            network,
+            slow_disk: state.plan.disk(now_us),
+            clock: state.plan.clock(now_us),
+            soon: None,
+            counts: self.control.counts(),
+        }
     }
 
     /// Returns a peer's addresses, from name resolution and from its current links.

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use crate::data::id::NodeId;
 use crate::net::fault::Rule;
-use crate::wire::carriers::fault::{bandwidth_of, slow_disk_of};
 use crate::wire::fault::{
     BANDWIDTH_BITS_PER_S, CLOCK_MAX_MS, ClockFault, DELAY_MAX_US, DISK_DELAY_MAX_US, DiskDelays, DiskFault, Doom,
     FAULT_MAX_MS, FaultOrder, NetworkFault, PAUSE_MAX_MS, PPM_MAX,
@@ -44,13 +43,13 @@ enum Kind {
 impl Kind {
     fn of(fault: NetworkFault) -> Self {
         match fault {
-            _ if bandwidth_of(fault).is_some() => Self::Bandwidth,
             NetworkFault::CutOut => Self::CutOut,
             NetworkFault::CutIn => Self::CutIn,
             NetworkFault::Loss { .. } => Self::Loss,
             NetworkFault::Duplicate { .. } => Self::Duplicate,
             NetworkFault::Delay { .. } => Self::Delay,
             NetworkFault::Jitter { .. } => Self::Jitter,
+            NetworkFault::Bandwidth { .. } => Self::Bandwidth,
         }
     }
 }
@@ -67,13 +66,6 @@ impl Plan {
         match order {
             FaultOrder::Network { peers, faults, for_ms } => {
                 let until_us = until_us(now_us, *for_ms)?;
-                if let Some(delays) = slow_disk_of(order) {
-                    if delays.read_us.max(delays.write_us) > DISK_DELAY_MAX_US {
-                        return Err(format!("a disk read or write is delayed by {DISK_DELAY_MAX_US} us at most"));
-                    }
-                    self.disk = (delays != DiskDelays::default()).then_some(Active { value: delays, until_us });
-                    return Ok(None);
-                }
                 if peers.is_empty() || faults.is_empty() || faults.len() > FAULTS_MAX {
                     return Err(format!("name at least one peer and 1 to {FAULTS_MAX} faults"));
                 }
@@ -91,6 +83,14 @@ impl Plan {
                         }
                     }
                 }
+                Ok(None)
+            }
+            FaultOrder::SlowDisk { delays, for_ms } => {
+                let until_us = until_us(now_us, *for_ms)?;
+                if delays.read_us.max(delays.write_us) > DISK_DELAY_MAX_US {
+                    return Err(format!("a disk read or write is delayed by {DISK_DELAY_MAX_US} us at most"));
+                }
+                self.disk = (*delays != DiskDelays::default()).then_some(Active { value: *delays, until_us });
                 Ok(None)
             }
             FaultOrder::Heal => {
@@ -140,13 +140,13 @@ impl Plan {
         for ((peer, _), active) in &self.network {
             let rule = rules.entry(*peer).or_default();
             match active.value {
-                fault if bandwidth_of(fault).is_some() => {}
                 NetworkFault::CutOut => rule.cut_out = true,
                 NetworkFault::CutIn => rule.cut_in = true,
                 NetworkFault::Loss { ppm } => rule.loss_ppm = ppm,
                 NetworkFault::Duplicate { ppm } => rule.duplicate_ppm = ppm,
                 NetworkFault::Delay { us } => rule.delay_us = us,
                 NetworkFault::Jitter { us } => rule.jitter_us = us,
+                NetworkFault::Bandwidth { .. } => {}
             }
         }
         rules
@@ -154,11 +154,16 @@ impl Plan {
 
     /// Each peer with a bandwidth limit, and its rate in bytes per second.
     pub fn bandwidths(&self) -> impl Iterator<Item = (NodeId, u64)> {
-        self.network.iter().filter_map(|((peer, _), active)| Some((*peer, bandwidth_of(active.value)? / 8)))
+        self.network.iter().filter_map(|((peer, _), active)| match active.value {
+            NetworkFault::Bandwidth { bits_per_s } => Some((*peer, bits_per_s / 8)),
+            _ => None,
+        })
     }
 
     pub fn disk(&self, now_us: u64) -> Option<DiskFault> {
-        self.disk.map(|active| DiskFault { delays: active.value, left_ms: active.left_ms(now_us) })
+        let active = self.disk?;
+        let DiskDelays { read_us, write_us } = active.value;
+        Some(DiskFault { read_us, write_us, left_ms: active.left_ms(now_us) })
     }
 
     pub fn disk_delays(&self) -> DiskDelays {
@@ -195,15 +200,10 @@ fn until_us(now_us: u64, for_ms: Option<u64>) -> Result<Option<u64>, String> {
 }
 
 fn validate(fault: NetworkFault) -> Result<(), String> {
-    if let Some(rate) = bandwidth_of(fault) {
-        let is_valid = rate == 0 || BANDWIDTH_BITS_PER_S.contains(&rate);
-        return if is_valid {
-            Ok(())
-        } else {
-            Err("a link can be limited to between 100 kbit/s and 100 Gbit/s".into())
-        };
-    }
     match fault {
+        NetworkFault::Bandwidth { bits_per_s: rate @ 1.. } if !BANDWIDTH_BITS_PER_S.contains(&rate) => {
+            Err("a link can be limited to between 100 kbit/s and 100 Gbit/s".into())
+        }
         NetworkFault::Loss { ppm } | NetworkFault::Duplicate { ppm } if ppm > PPM_MAX => {
             Err(format!("{ppm} of a million packets is more than all"))
         }
@@ -217,10 +217,10 @@ fn validate(fault: NetworkFault) -> Result<(), String> {
 /// Returns true if `fault` has a zero rate or delay, which removes the active fault of that kind.
 fn is_off(fault: NetworkFault) -> bool {
     match fault {
-        _ if bandwidth_of(fault) == Some(0) => true,
         NetworkFault::CutOut | NetworkFault::CutIn => false,
         NetworkFault::Loss { ppm } | NetworkFault::Duplicate { ppm } => ppm == 0,
         NetworkFault::Delay { us } | NetworkFault::Jitter { us } => us == 0,
+        NetworkFault::Bandwidth { bits_per_s } => bits_per_s == 0,
     }
 }
 

@@ -253,17 +253,13 @@ impl Handle {
         self.refused(RequestError::Disconnected { node: self.name().into(), mutation })
     }
 
-    /// Runs a native client's request and sends the response on `link`.
-    pub fn submit_to(&self, request: Request, link: Link, ticket: u64) {
-        self.submit_native(request, (None, None), link, ticket, None);
-    }
-
-    /// Like [`Handle::submit_to`]. The response to a request with terms includes its proof. If the client does not say which
-    /// options are its `own`, those that differ from its built-in default count.
+    /// Runs a native client's request and sends the response on `link`, with its proof if the request has terms. If the client
+    /// does not say which options are its `own`, those that differ from its built-in default count.
     pub(super) fn submit_native(
         &self,
         mut request: Request,
-        (mut terms, own): (Option<Box<Terms>>, Option<Choices>),
+        mut terms: Option<Box<Terms>>,
+        own: Option<Choices>,
         link: Link,
         ticket: u64,
         lease_us: Option<u64>,

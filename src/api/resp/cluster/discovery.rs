@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::host::handle::Handle;
-use crate::wire::carriers::discovery;
 use crate::wire::relay::Question;
 
 /// The interval at which a node repeats its report.
@@ -28,15 +27,13 @@ impl Discovery {
     /// Tells the other members what this node knows. A member forgets that when it restarts, and a congested link may refuse it.
     pub fn report(&self, node: Option<Handle>) {
         if let Some(node) = node.filter(|_| self.is_used()) {
-            drop(node.broadcast(discovery::report()));
+            drop(node.broadcast(Question::Discovered));
         }
     }
 
-    /// Records another member's `question` if it carries a report.
-    pub fn receive(&self, question: &Question) {
-        if discovery::is_report(question) {
-            self.is_used.store(true, Ordering::Relaxed);
-        }
+    /// Records another member's report.
+    pub fn receive(&self) {
+        self.is_used.store(true, Ordering::Relaxed);
     }
 
     pub fn is_used(&self) -> bool {

@@ -134,12 +134,15 @@ fn is_match(pattern: &[u8], channel: &[u8]) -> bool {
 
 impl Subscribers for Broker {
     fn answer(&self, question: &Question) -> Audience {
-        self.discovery.receive(question);
         Audience::Counts(match question {
             Question::Deliver(publication) => vec![self.deliver(publication) as u64],
             Question::Receivers { is_sharded, channel } => vec![self.receivers(*is_sharded, channel) as u64],
             Question::Subscribers { topic, channels } => {
                 channels.iter().map(|channel| self.subscriber_count(*topic, channel) as u64).collect()
+            }
+            Question::Discovered => {
+                self.discovery.receive();
+                Vec::new()
             }
             Question::Names { topic, pattern } => {
                 let names = Matcher::default().filter(pattern.as_ref(), self.names(*topic), |name| name);

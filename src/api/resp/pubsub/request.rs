@@ -90,7 +90,7 @@ impl Sent {
         let total = |at: usize| Frame::unsigned(counts.iter().filter_map(|counts| counts.get(at)).sum());
         let is_visible = |name: &Bytes| caller.as_ref().is_none_or(|caller| caller.allows(Action::Channel(name)));
         match self.question {
-            Question::Deliver(_) | Question::Receivers { .. } => total(0),
+            Question::Deliver(_) | Question::Receivers { .. } | Question::Discovered => total(0),
             Question::Names { topic: Topic::Pattern, .. } => Frame::unsigned(names.len() as u64),
             Question::Names { .. } => Frame::Array(Frame::bulks(names.into_iter().filter(is_visible))),
             Question::Subscribers { channels, .. } => {

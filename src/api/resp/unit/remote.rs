@@ -108,14 +108,10 @@ impl Runner {
             keys: Vec::new(),
             arguments: Vec::new(),
             is_read_only,
-            is_serial: false,
             login: self.budget.caller().and_then(|caller| caller.delegation()).ok_or(Decline::NotNow)?,
-            peer: String::new(),
             namespace: invocation.namespace,
             consistency: terms.consistency,
             timeout_us: terms.timeout_us,
-            max_age_ms: None,
-            session: None,
         };
         let (began_us, key) = (mono_us(), &invocation.declared[0]);
         let probes = match origin {

@@ -22,7 +22,7 @@ use crate::ring::departures::Departures;
 use crate::ring::view::View;
 use crate::wire::frame::{Class, FrameError};
 use crate::wire::peer_frame::PeerFrame;
-use crate::wire::proxy::{ProxyMessage, ScriptMessage};
+use crate::wire::proxy::ProxyMessage;
 use crate::wire::relay::RelayMessage;
 
 /// The allowed difference between two nodes' wall clocks. A request's deadline is later by this much, and its sender waits
@@ -80,14 +80,10 @@ impl Answered for ProxyReply {
     }
 
     fn answer(mut self: Box<Self>, response: Response) {
-        let message = match self.proof.take() {
-            Some(proof) => ProxyMessage::ResponseWithProof(response.clone(), proof),
-            None => ProxyMessage::Response(response.clone()),
-        };
-        let sent = send(&self.link, self.ticket, message);
+        let sent = send(&self.link, self.ticket, ProxyMessage::Response(response.clone(), self.proof.take()));
         if let Err(SendError::Unframeable(FrameError::TooLarge { max, .. })) = sent {
             // The leaving node times out if a reply is lost.
-            let _ = send(&self.link, self.ticket, ProxyMessage::Response(response.too_large(max as u64)));
+            let _ = send(&self.link, self.ticket, ProxyMessage::Response(response.too_large(max as u64), None));
         }
     }
 
@@ -138,13 +134,7 @@ impl Handle {
         let deadline_ms = clock::wall_ms() + timeout_us / 1_000 + SKEW_MS;
         let lost = self.refused(RequestError::Disconnected { node: link.peer().name().into(), mutation });
         let (link, ticket) = (link.clone(), clock::random_u64());
-        let message = match requester.terms.clone() {
-            Some(terms) => match terms.fallback.filter(|_| link.protocol().has(Capability::LevelPolicies)) {
-                Some(fallback) => ProxyMessage::RequestWithFallback { request, deadline_ms, terms, fallback },
-                None => ProxyMessage::RequestWithTerms { request, deadline_ms, terms },
-            },
-            None => ProxyMessage::Request { request, deadline_ms },
-        };
+        let message = ProxyMessage::Request { request, terms: requester.terms.clone(), deadline_ms };
         let mut answer = match self.ask_member(&link, ticket, message, timeout_us) {
             Ok(answer) => answer,
             Err(error) => return requester.refuse(error, clock::mono_us()),
@@ -153,8 +143,7 @@ impl Handle {
             let mut is_cancelled = false;
             let (response, proof) = loop {
                 match tokio::time::timeout(CANCEL_CHECK, &mut answer).await {
-                    Ok(Ok(Some(ProxyMessage::Response(response)))) => break (response, None),
-                    Ok(Ok(Some(ProxyMessage::ResponseWithProof(response, proof)))) => break (response, Some(proof)),
+                    Ok(Ok(Some(ProxyMessage::Response(response, proof)))) => break (response, proof),
                     Ok(_) => break (lost, None),
                     Err(_) if is_cancelled || !requester.reply.is_given_up() => {}
                     Err(_) => is_cancelled = send(&link, ticket, ProxyMessage::Cancel).is_ok(),
@@ -203,19 +192,8 @@ impl Handle {
     /// Handles a leaving node's request, or a member's reply.
     pub(super) fn receive_proxied(&self, from: NodeId, ticket: u64, message: ProxyMessage) {
         match (message, self.inner.shared.peers.control_link(from)) {
-            (ProxyMessage::Request { request, deadline_ms }, Some(link)) => {
-                self.run_proxied((from, link, ticket), request, Terms::default(), deadline_ms);
-            }
-            (ProxyMessage::RequestWithTerms { request, deadline_ms, terms }, Some(link)) => {
-                self.run_proxied((from, link, ticket), request, *terms, deadline_ms);
-            }
-            (ProxyMessage::RequestWithFallback { request, deadline_ms, terms, fallback }, Some(link)) => {
-                self.run_proxied(
-                    (from, link, ticket),
-                    request,
-                    Terms { fallback: Some(fallback), ..*terms },
-                    deadline_ms,
-                );
+            (ProxyMessage::Request { request, terms, deadline_ms }, Some(link)) => {
+                self.run_proxied((from, link, ticket), request, terms, deadline_ms);
             }
             (ProxyMessage::Scan(scan), Some(link)) => {
                 let (handle, refusal) = (self.clone(), self.proxy_refusal(from, &link));
@@ -224,18 +202,7 @@ impl Handle {
                     send(&link, ticket, ProxyMessage::Page(page))
                 });
             }
-            (
-                ProxyMessage::Request { .. }
-                | ProxyMessage::RequestWithTerms { .. }
-                | ProxyMessage::RequestWithFallback { .. }
-                | ProxyMessage::Scan(_),
-                None,
-            ) => {}
-            // A node of protocol 8 or earlier offers its scripts, and runs them itself if the owner declines or is silent.
-            (ProxyMessage::Script(ScriptMessage::Offer(_) | ScriptMessage::Run(_)), Some(link)) => {
-                let _ = send(&link, ticket, ProxyMessage::Script(ScriptMessage::Declined));
-            }
-            (ProxyMessage::Script(_), _) => {}
+            (ProxyMessage::Request { .. } | ProxyMessage::Scan(_), None) => {}
             (ProxyMessage::Cancel, _) => {
                 lock(&self.inner.proxy.wanted).remove(&ticket);
                 self.left();
@@ -252,7 +219,7 @@ impl Handle {
         &self,
         (from, link, ticket): (NodeId, Link, u64),
         mut request: Request,
-        terms: Terms,
+        terms: Option<Box<Terms>>,
         deadline_ms: u64,
     ) {
         let left_us = deadline_ms.saturating_sub(clock::wall_ms()).saturating_mul(1_000);
@@ -263,7 +230,7 @@ impl Handle {
         let reply = Box::new(ProxyReply { link, ticket, until_us, wanted, proof: None });
         match refusal {
             Some(error) => reply.answer(self.refused(error)),
-            None => self.enter_with(request, terms.unless_default(), reply, true),
+            None => self.enter_with(request, terms.and_then(|terms| terms.unless_default()), reply, true),
         }
     }
 
