@@ -316,7 +316,3 @@ impl Node {
         lines[lines.len().saturating_sub(10)..].join("\n")
     }
 }
-
-// Former name, kept for compatibility.
-#[doc(hidden)]
-pub use self::ClusterOptions as Wanted;

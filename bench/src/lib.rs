@@ -283,12 +283,6 @@ impl Cpu {
     }
 }
 
-// Former names, kept for compatibility.
-#[doc(hidden)]
-pub use self::stop_signal as told_to_stop;
-#[doc(hidden)]
-pub use self::system_under_test as subject;
-
 // Only the program has the tools, but their unit tests run with those of the library.
 #[cfg(test)]
 #[allow(dead_code)]

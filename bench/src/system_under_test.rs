@@ -159,7 +159,7 @@ fn describe_zones(options: &Options, zones: usize) -> String {
 
 /// Returns the distinct versions of the Tidewater nodes.
 async fn versions_from_status(client: &Client) -> String {
-    let status = ClusterStatus::take(client, Duration::from_secs(1)).await;
+    let status = ClusterStatus::poll(client, Duration::from_secs(1)).await;
     let statuses = status.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
     named(statuses.map(|status| format!("tidewater {}", status.version)))
 }
@@ -250,10 +250,6 @@ fn scheme_advice(failure: io::ErrorKind, login: &Login) -> String {
         _ => String::new(),
     }
 }
-
-// Former name, kept for compatibility.
-#[doc(hidden)]
-pub use self::SystemUnderTest as Subject;
 
 #[cfg(test)]
 mod tests {

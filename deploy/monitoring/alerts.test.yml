@@ -289,7 +289,7 @@ tests:
       - {series: 'tidewater_certificate_lifetime_seconds{job="tidewater", instance="n1"}', values: 86400x31}
       - {series: 'tidewater_certificate_left_seconds{job="tidewater", instance="n2"}', values: 2592000x15 2505600x15}
       - {series: 'tidewater_certificate_lifetime_seconds{job="tidewater", instance="n2"}', values: 71280000x31}
-      # Earlier releases report no lifetime.
+      # A series without a lifetime gets the 30 days.
       - {series: 'tidewater_certificate_left_seconds{job="tidewater", instance="n3"}', values: 2592000x15 2505600x15}
     promql_expr_test:
       - {expr: *firing, eval_time: 15m, exp_samples: []}

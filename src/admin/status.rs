@@ -122,23 +122,6 @@ impl ClusterStatus {
         let known = |status: &&NodeStatus| status.unheard == 0;
         self.nodes.iter().map(|(_, status)| status.as_ref().ok().filter(known).map(backlog)).sum()
     }
-
-    #[doc(hidden)]
-    pub async fn take(client: &Client, timeout: Duration) -> Self {
-        Self::poll(client, timeout).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `is_healthy`")]
-    pub fn is_well(&self) -> bool {
-        self.is_healthy()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `is_in_sync`")]
-    pub fn is_level(&self) -> bool {
-        self.is_in_sync()
-    }
 }
 
 /// Asks `node` for its status, and compares its clock with the local one.

@@ -276,7 +276,3 @@ pub(crate) fn nodes_of(backend: &impl Backend, partition: Partition) -> Partitio
         fallbacks: view.map(|view| view.stand_ins(partition).collect()),
     }
 }
-
-// Names used by the first release.
-#[doc(hidden)]
-pub use self::Backend as Door;

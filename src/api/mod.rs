@@ -14,9 +14,3 @@ mod dyn_backend;
 pub mod http;
 pub mod resp;
 mod stream;
-
-// Module path used by the first release.
-#[doc(hidden)]
-pub mod door {
-    pub use super::backend::*;
-}

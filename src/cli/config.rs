@@ -1,16 +1,8 @@
-//! Keeps the configuration loader, which lives in the `config` layer, available at its former public paths.
-
-use std::path::Path;
+//! Connects the configuration loader to the process's environment and exit codes.
 
 use super::CliError;
 use crate::config::LoadError;
-pub use crate::config::{Loaded, parse, settings};
-
-/// Reads and validates a node's configuration file. `environment` holds the process's variables, and `flags` the
-/// `name=value` overrides. Every failure is a usage error (exit code 2).
-pub fn load(file: &Path, environment: &[(String, String)], flags: &[String]) -> Result<Loaded, CliError> {
-    crate::config::load(file, environment, flags).map(crate::config::without_extra).map_err(usage_error)
-}
+pub use crate::config::{parse, settings};
 
 /// Returns the process's environment variables, except those that are not UTF-8. Such passwords are kept for the reader to
 /// refuse, because the node might otherwise start without any.

@@ -9,10 +9,9 @@ use super::args::start::{DevArgs, Resize};
 use super::{CliError, print, render};
 use crate::admin::progress::ShareProgress;
 use crate::devcluster::{
-    ClusterSpec, LocalCluster, LocalEvent, NodeFlags, Resizer, demo_marker, restart_command, restart_with,
+    ClusterSpec, LocalCluster, LocalEvent, NodeFlags, Resizer, StopSignals, demo_marker, own_program, restart_command,
+    restart_with,
 };
-#[doc(hidden)]
-pub use crate::devcluster::{StopSignals, own_program};
 
 const WATCH_EVERY: Duration = Duration::from_millis(250);
 /// How long nodes get to shut down gracefully before they are killed.

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use self::sources::{JOURNAL_NAME, Reading, Source, files, is_stdin};
-use super::args::{DEFAULT_SEEDS, ImportArgs, ImportFormat};
+use super::args::{ImportArgs, ImportFormat};
 use super::{CliError, EXIT_FAILED, connect, emit, render};
 use crate::data::id::{Namespace, hash64};
 use crate::net::entropy;
 #[doc(hidden)]
 pub use crate::transfer::import::sources;
+use crate::transfer::import::sources::{JOURNAL_NAME, Reading, Source, files, is_stdin};
 use crate::transfer::import::{self, ImportOptions, ImportReport};
-use crate::transfer::journal::{self, EarlierRuns, Ending, Journal};
+use crate::transfer::journal::{EarlierRuns, Ending, Journal};
 
 /// Imports the given paths. The exit code is 0 only if every unexpired item was acknowledged.
 pub async fn run(args: ImportArgs) -> Result<ExitCode, CliError> {
@@ -141,26 +141,16 @@ fn open_journal(args: &ImportArgs, namespace: Namespace) -> Result<(Journal, boo
     // The CA certificate identifies the cluster independently of its addresses.
     let path = args.connect.tls_dir.join(connect::AUTHORITY);
     let authority = std::fs::read(&path).map_err(CliError::io(format!("reading {}", path.display())))?;
-    let mut default = default_journal(args, &authority, &[]);
+    let mut default = default_journal(args, &authority);
     if namespace != Namespace::default() {
         default.as_mut_os_string().push(format!("-db{}", namespace.0));
     }
     if let Some(named) = &args.journal {
         return Ok((Journal::open(named, args.afresh)?, *named == default));
     }
-    for former in former_journals(args, &authority) {
-        journal::retire(&former, args.afresh)?;
-    }
     let journal = Journal::open(&default, args.afresh)?;
     check_stream(args, &default, journal.before())?;
     Ok((journal, true))
-}
-
-/// Returns the paths that a version 1 journal of this import may have. Their names included the seeds, and that version's
-/// default was the first default seed only, also for a local cluster with other ports.
-fn former_journals(args: &ImportArgs, authority: &[u8]) -> [PathBuf; 4] {
-    let (given, default) = (&args.connect.connect, DEFAULT_SEEDS.split(',').map(str::to_owned).collect::<Vec<_>>());
-    [&given[..], &given[..1], &default[..], &default[..1]].map(|seeds| default_journal(args, authority, seeds))
 }
 
 /// Fails if an earlier import from standard input is unfinished. Only the user knows whether the new input repeats the
@@ -177,17 +167,13 @@ fn check_stream(args: &ImportArgs, journal: &Path, before: Option<EarlierRuns>) 
 }
 
 /// The default journal path in the working directory, derived from the prefix, the cluster's CA certificate and the
-/// input paths. `seeds` is empty except when computing the name of a version 1 journal.
-fn default_journal(args: &ImportArgs, authority: &[u8], seeds: &[String]) -> PathBuf {
+/// input paths.
+fn default_journal(args: &ImportArgs, authority: &[u8]) -> PathBuf {
     let mut identity = args.prefix.clone().into_bytes();
     identity.extend_from_slice(&hash64(authority).to_be_bytes());
     for part in args.paths.iter().map(|path| path.as_os_str().as_bytes()) {
         identity.push(0);
         identity.extend_from_slice(part);
-    }
-    for seed in seeds {
-        identity.push(1);
-        identity.extend_from_slice(seed.as_bytes());
     }
     PathBuf::from(format!("{JOURNAL_NAME}{:016x}", hash64(&identity)))
 }
@@ -284,17 +270,11 @@ mod tests {
 
     #[test]
     fn default_journal_depends_on_input_and_cluster_but_not_seeds() {
-        let journal = |line: &str, authority: &[u8]| default_journal(&args(line), authority, &[]);
+        let journal = |line: &str, authority: &[u8]| default_journal(&args(line), authority);
         let name = journal("tidewater import a.ndjson --connect n1:9001,n2:9001", b"ca");
         assert_eq!(journal("tidewater import a.ndjson --connect n3:9001", b"ca"), name);
         assert_ne!(journal("tidewater import a.ndjson --connect n1:9001,n2:9001", b"another"), name);
         assert_ne!(journal("tidewater import b.ndjson", b"ca"), name);
-        // The name that journal version 1 used.
-        let args = args("tidewater import a.ndjson --connect n1:9001,n2:9001");
-        let before = default_journal(&args, b"ca", &args.connect.connect);
-        assert_eq!(before, Path::new(".tidewater-import-11951dbf6c956a9a"));
-        let without_flag = default_journal(&args, b"ca", &["127.0.0.1:9001".to_owned()]);
-        assert!([before, without_flag].iter().all(|path| former_journals(&args, b"ca").contains(path)));
     }
 
     #[test]

@@ -10,7 +10,6 @@
 #[macro_use]
 mod messages;
 
-mod aliases;
 pub mod args;
 mod backup;
 pub mod bench;
@@ -36,7 +35,6 @@ pub mod node;
 mod policy;
 pub mod render;
 pub mod scrub;
-pub mod settings;
 pub mod sim;
 mod sorted_sets;
 pub mod status;
@@ -54,8 +52,6 @@ use serde_json::Value;
 use tokio::runtime::{self, Runtime};
 
 pub use crate::admin::{CliError, EXIT_ABSENT, EXIT_DONE, EXIT_FAILED, EXIT_UNKNOWN, EXIT_USAGE};
-#[doc(hidden)]
-pub use aliases::*;
 use args::backup::{BackupExport, BackupVerb, DevRestore};
 use args::faults::LimitVerb;
 use args::layout::ClusterVerb;

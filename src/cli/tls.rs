@@ -12,8 +12,6 @@ use std::process::ExitCode;
 
 use serde_json::json;
 
-#[doc(hidden)]
-pub use crate::admin::certificates::CertSubject as Bearer;
 use crate::admin::certificates::{CertSubject, issue_admin_certificate, issue_user_certificate};
 pub use crate::admin::certificates::{create_authority, issue_certificate, open_authority};
 use crate::admin::format::message;

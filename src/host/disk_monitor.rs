@@ -19,9 +19,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use crate::host::blocking::{CHECK_INTERVAL, HangDetector};
-#[doc(hidden)]
-pub use crate::host::blocking::{Call, end_process, hung};
+use crate::host::blocking::{CHECK_INTERVAL, Call, HangDetector, end_process, hung};
 use crate::host::clock;
 use crate::host::gossip::{GossipInput, GossipSender};
 use crate::host::shared::LaneShared;
@@ -150,10 +148,3 @@ impl Watch {
         }
     }
 }
-
-#[doc(hidden)]
-pub use crate::host::blocking::{CHECK_INTERVAL as LOOK_EVERY, HangDetector as Patience, StoreCalls as Calls};
-#[doc(hidden)]
-pub use crate::host::shared::DiskUsage as DiskLook;
-#[doc(hidden)]
-pub use DiskMonitor as Keeper;

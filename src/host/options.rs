@@ -448,9 +448,6 @@ impl ConfigErrors {
     }
 }
 
-#[doc(hidden)]
-pub use ConfigError as Fault;
-
 #[cfg(test)]
 mod tests {
     use super::*;

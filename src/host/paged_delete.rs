@@ -151,9 +151,6 @@ impl Progress {
     }
 }
 
-#[doc(hidden)]
-pub use StepExecutor as Steps;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -110,9 +110,6 @@ impl Drop for InFlight {
     }
 }
 
-#[doc(hidden)]
-pub use {InFlight as UnderWay, RequestMetrics as Requests};
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -76,18 +76,6 @@ impl StallDetector {
         }
     }
 
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `heartbeat`")]
-    pub fn look(&self, now_us: u64) {
-        self.heartbeat(now_us);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `peer_seen`")]
-    pub fn hear(&self, now_us: u64) {
-        self.peer_seen(now_us);
-    }
-
     fn record_outage(&self, away_us: u64, now_us: u64) {
         self.away_us.store(away_us, Ordering::Relaxed);
         self.back_us.store(now_us, Ordering::Relaxed);
@@ -114,9 +102,6 @@ impl StallDetector {
 fn is_long(since_us: u64, now_us: u64, longest_us: u64) -> bool {
     since_us > 0 && now_us >= since_us + longest_us
 }
-
-#[doc(hidden)]
-pub use {HEARTBEAT_US as LOOK_EVERY_US, StallDetector as Attention};
 
 #[cfg(test)]
 mod tests {

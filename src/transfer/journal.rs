@@ -400,18 +400,6 @@ fn take_one(items: &mut BTreeMap<ItemId, u64>, item: ItemId) -> bool {
     true
 }
 
-/// Fails if a version 1 journal exists at `path`, because it cannot be resumed. If `afresh` is true, deletes that
-/// journal instead.
-pub fn retire(path: &Path, afresh: bool) -> Result<(), CliError> {
-    match (path.exists(), afresh) {
-        (false, _) => Ok(()),
-        (true, false) => Err(outdated(path)),
-        (true, true) => {
-            std::fs::remove_file(path).map_err(CliError::io(format!("removing the journal {}", path.display())))
-        }
-    }
-}
-
 fn outdated(path: &Path) -> CliError {
     CliError::failed(format!(
         "{} was written by an earlier version of tidewater and cannot be resumed: counters and siblings that were \
@@ -740,15 +728,11 @@ mod tests {
         let path = folder.path().join("journal");
         let text = format!("{HEADER_V1}\ndone 00ab\n");
         std::fs::write(&path, &text).expect("written");
-        for refused in [Journal::open(&path, false).err(), retire(&path, false).err()] {
-            let message = refused.expect("it cannot be resumed").to_string();
-            assert!(message.contains("would count again") && message.contains("--afresh"), "{message}");
-        }
+        let message = Journal::open(&path, false).err().expect("it cannot be resumed").to_string();
+        assert!(message.contains("would count again") && message.contains("--afresh"), "{message}");
         assert_eq!(std::fs::read_to_string(&path).expect("there"), text);
         open_as(&path, true).close(Ending::Open).expect("closed");
         assert_eq!(std::fs::read_to_string(&path).expect("there"), format!("{HEADER}\n"));
-        retire(&path, true).expect("removed");
-        retire(&path, false).expect("nothing is there");
     }
 
     #[tokio::test]

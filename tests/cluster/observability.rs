@@ -174,7 +174,9 @@ fn metrics_cover_commands_peers_and_hot_keys_and_every_name_that_the_monitoring_
         ] {
             assert!(value(name) > 0.0, "{name}");
         }
-        assert_eq!(value("tidewater_wall_clock_seconds"), value("tidewater_wall_clock_ms") / 1e3);
+        let now = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
+        assert!((value("tidewater_wall_clock_seconds") - now).abs() < 60.0);
+        assert!(!page.contains("tidewater_wall_clock_ms") && !page.contains("tidewater_time_ms"));
         assert!(!page.contains("private"), "the route has no password");
         assert!(
             cluster

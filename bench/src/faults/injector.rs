@@ -495,12 +495,6 @@ pub(super) fn index_of(local: &Cluster, node: &str) -> Outcome<usize> {
     found.ok_or_else(|| format!("there is no node {node}").into())
 }
 
-// Former names, kept for compatibility.
-#[doc(hidden)]
-pub use self::Injector as Surgeon;
-#[doc(hidden)]
-pub use self::NodeInjector as Hands;
-
 #[cfg(test)]
 mod tests {
     use super::*;

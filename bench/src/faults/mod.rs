@@ -24,7 +24,3 @@ pub mod scenarios;
 pub mod schedule;
 pub(crate) mod step_runner;
 pub(crate) mod steps;
-
-// Former name, kept for compatibility.
-#[doc(hidden)]
-pub use self::injector as surgeon;

@@ -59,7 +59,7 @@ impl StatusSample {
 /// Polls the nodes' status and publishes each result until all receivers are dropped.
 pub async fn look(client: Client, world: Arc<World>, publish: watch::Sender<Option<StatusSample>>) {
     while !publish.is_closed() {
-        let status = ClusterStatus::take(&client, POLL_TIMEOUT).await;
+        let status = ClusterStatus::poll(&client, POLL_TIMEOUT).await;
         let statuses = || status.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
         let hints = statuses().map(|status| status.hints).sum();
         let backlogs = statuses().map(|status| status.hints + status.behind + status.peer_lag.values().sum::<u64>());
@@ -460,10 +460,6 @@ pub async fn until_level<S: Injector>(player: &mut Player<S>, longest: Duration)
     };
     tokio::time::timeout(longest, wait).await.unwrap_or(false)
 }
-
-// Former name, kept for compatibility.
-#[doc(hidden)]
-pub use self::StatusSample as Look;
 
 #[cfg(test)]
 mod tests {

@@ -29,7 +29,3 @@ pub mod values;
 pub mod worker;
 pub mod workload;
 pub mod world;
-
-// Former name, kept for compatibility.
-#[doc(hidden)]
-pub use self::pool as crew;

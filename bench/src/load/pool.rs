@@ -398,12 +398,6 @@ fn end_first(world: &World, call: &Call, end: End, certain: bool) {
     }
 }
 
-// Former names, kept for compatibility.
-#[doc(hidden)]
-pub use self::Connector as Door;
-#[doc(hidden)]
-pub use self::Pool as Crew;
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;

@@ -176,9 +176,3 @@ pub trait Commands {
     /// Makes all later commands read at level `all`, for the final check.
     fn read_from_all(&mut self);
 }
-
-// Former names, kept for compatibility.
-#[doc(hidden)]
-pub use self::ReceiptSummary as Backing;
-#[doc(hidden)]
-pub use self::Response as Told;

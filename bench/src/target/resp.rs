@@ -518,10 +518,6 @@ fn refusal(text: &[u8], is_write: bool) -> Refusal {
     Refusal { why, may_have_happened }
 }
 
-// Former name, kept for compatibility.
-#[doc(hidden)]
-pub use self::RespOptions as Manner;
-
 #[cfg(test)]
 mod tests {
     use super::wire::tests::scripted;

@@ -128,12 +128,6 @@ impl Client {
         change(&mut lock(&self.texts));
     }
 
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `update_texts`")]
-    pub fn tell(&self, change: impl FnOnce(&mut ClientTexts)) {
-        self.update_texts(change);
-    }
-
     /// Returns the connection's user, or `None` before it has authenticated.
     pub(crate) fn caller(&self) -> Option<Caller> {
         lock(&self.login.caller).clone()
@@ -251,12 +245,6 @@ impl WriteAcks {
     pub(crate) fn report(&mut self) -> Option<usize> {
         self.reported = true;
         self.least
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `report`")]
-    pub fn tell(&mut self) -> Option<usize> {
-        self.report()
     }
 }
 

@@ -130,14 +130,6 @@ impl<S: Send + 'static> Mailbox<S> {
     }
 }
 
-// Names used by the first release.
-#[doc(hidden)]
-pub use self::IDLE_CAPACITY as IDLE_LETTERS;
-#[doc(hidden)]
-pub use self::Mailbox as Letters;
-#[doc(hidden)]
-pub use self::PendingReply as Letter;
-
 #[cfg(test)]
 mod tests {
     use std::task::Waker;

@@ -61,29 +61,3 @@ pub use listener::{Accept, Plain, serve};
 pub use options::RespOptions;
 pub(crate) use options::{ServerSettings, UnitSettings};
 pub(crate) use unit::lane_interpreter;
-
-// The released paths of modules in the subfolders.
-#[doc(hidden)]
-pub use keys::paged_read;
-#[doc(hidden)]
-pub use limits::{budget, read_ahead};
-#[doc(hidden)]
-pub use protocol::{error, frame, glob, parser};
-
-// Module paths used by the first release.
-#[doc(hidden)]
-pub mod ahead {
-    pub use super::limits::read_ahead::*;
-}
-#[doc(hidden)]
-pub mod letters {
-    pub use super::mailbox::*;
-}
-#[doc(hidden)]
-pub mod refusal {
-    pub use super::protocol::error::*;
-}
-#[doc(hidden)]
-pub mod whole {
-    pub use super::keys::paged_read::*;
-}

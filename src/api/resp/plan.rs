@@ -321,9 +321,3 @@ pub mod shape {
         }
     }
 }
-
-// Names used by the first release.
-#[doc(hidden)]
-pub use self::KeyScan as Walk;
-#[doc(hidden)]
-pub use self::RequestOptions as Terms;

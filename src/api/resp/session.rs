@@ -11,11 +11,3 @@ use super::protocol::frame::Frame;
 pub fn refused(refusal: Refusal) -> Frame {
     Frame::Error(refusal)
 }
-
-// Names used by the first release.
-#[doc(hidden)]
-pub use self::NodeInfo as Facts;
-#[doc(hidden)]
-pub use self::WriteAcks as Reached;
-#[doc(hidden)]
-pub use super::dispatch::{Prepared, Resolved, prepare, resolve};

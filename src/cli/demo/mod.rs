@@ -34,8 +34,6 @@ use super::render::{self, count};
 use super::{CliError, EXIT_FAILED, connect};
 use crate::admin::ClusterStatus;
 use crate::client::{Client, ClientOptions};
-#[doc(hidden)]
-pub use crate::devcluster::demo_marker::remove as hand_over;
 use crate::devcluster::process::Signal;
 use crate::devcluster::{ClusterSpec, LocalCluster, LocalEvent, StopSignals, demo_marker, own_program};
 use crate::net::entropy;

@@ -7,11 +7,6 @@
 pub(super) mod format;
 mod order;
 
-#[doc(hidden)]
-pub mod words {
-    pub use super::format::*;
-}
-
 use std::process::ExitCode;
 use std::time::Duration;
 

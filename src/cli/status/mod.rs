@@ -21,8 +21,6 @@ pub(super) use self::versions::Versions;
 use super::args::{AwaitedState, ConnectArgs, StatusArgs};
 use super::{CliError, connect, emit, exit_code, render};
 use crate::admin::ClusterStatus;
-#[doc(hidden)]
-pub use crate::admin::ClusterStatus as Census;
 use crate::admin::layout::awaited_members;
 use crate::admin::sync_barrier::SyncBarrier;
 use crate::client::{Client, ClientError};

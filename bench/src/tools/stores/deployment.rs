@@ -122,7 +122,7 @@ async fn check_tidewater(client: &Client) -> Outcome<()> {
     for host in 0..HOSTS.len() {
         command(&resp_address(host), "TW.WITH SERIAL yes -- GET ready").await?;
     }
-    let status = ClusterStatus::take(client, Duration::from_secs(1)).await;
+    let status = ClusterStatus::poll(client, Duration::from_secs(1)).await;
     if status.is_in_sync() { Ok(()) } else { Err("the replicas are not in sync".into()) }
 }
 

@@ -97,14 +97,15 @@ fn status_page(status: &NodeStatus) -> Page {
     let left = absences().filter_map(|(name, absence)| Some((name, absence.left_ms? / 1_000)));
     page.by("peer_fenced_in_seconds", "Seconds until the absent peer is fenced.", "peer", left);
     counters(&mut page, status);
-    base_units(&mut page, status);
+    clocks(&mut page, status);
     page
 }
 
 fn counters(page: &mut Page, status: &NodeStatus) {
     let kind = |name: &str| if name.ends_with("_total") { Kind::Counter } else { Kind::Gauge };
     for (name, count) in &status.counters {
-        if LABELLED.iter().all(|metric| metric.label_of(name).is_none()) {
+        let is_clock = [WALL_CLOCK, TIME].contains(&name.as_str());
+        if !is_clock && LABELLED.iter().all(|metric| metric.label_of(name).is_none()) {
             page.family(name, kind(name), &sentence(meaning(name).unwrap_or(name))).sample(&[], count);
         }
     }
@@ -116,13 +117,13 @@ fn counters(page: &mut Page, status: &NodeStatus) {
     }
 }
 
-/// Repeats the gauges that count milliseconds as gauges in seconds, the unit that Prometheus recommends.
-fn base_units(page: &mut Page, status: &NodeStatus) {
-    for (released, name, help) in [
+/// Writes the clocks, which the status has in milliseconds, in seconds: the unit that Prometheus recommends.
+fn clocks(page: &mut Page, status: &NodeStatus) {
+    for (counter, name, help) in [
         (WALL_CLOCK, "wall_clock_seconds", "This machine's wall clock, as Unix time."),
         (TIME, "time_seconds", "Cluster time as agreed by a majority of members, as Unix time."),
     ] {
-        if let Some(ms) = status.counters.get(released) {
+        if let Some(ms) = status.counters.get(counter) {
             page.gauge(name, help, *ms as f64 / 1e3);
         }
     }

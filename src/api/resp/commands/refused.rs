@@ -2,11 +2,6 @@
 
 use super::prelude::*;
 
-/// The explanation with which earlier releases refuse `WATCH`.
-#[doc(hidden)]
-pub const TRANSACTIONS: &str = "a transaction needs one order for all its keys to detect a concurrent write, which only \
-     serial commands have: use TW.CONSISTENCY SERIAL yes, a serial policy for the keys, or a script (EVAL) on one key";
-
 /// Groups of unsupported commands, each with its explanation.
 pub(super) const REFUSED: &[(&[&str], &str)] = &[
     (

@@ -106,7 +106,3 @@ fn randomkey(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 fn dbsize(_: &mut Call<'_>) -> Result<Plan, Refusal> {
     Ok(key_scan(Goal::Count, None, None))
 }
-
-// Names used by the first release.
-#[doc(hidden)]
-pub use self::ScanOptions as Asked;

@@ -190,10 +190,6 @@ fn written_bytes(frame: &Frame) -> usize {
     }
 }
 
-// Names used by the first release.
-#[doc(hidden)]
-pub use self::check_size as judged;
-
 #[cfg(test)]
 mod tests {
     use super::*;

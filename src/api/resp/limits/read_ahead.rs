@@ -172,7 +172,3 @@ impl Drop for ReadAhead {
         self.clear();
     }
 }
-
-// Names used by the first release.
-#[doc(hidden)]
-pub use self::ReadAhead as Ahead;

@@ -59,10 +59,6 @@ impl Matcher {
     }
 }
 
-// Names used by the first release.
-#[doc(hidden)]
-pub use self::Matcher as Effort;
-
 #[cfg(test)]
 mod tests {
     use super::*;
