@@ -18,7 +18,7 @@ fn lines(command: &str, prefix: &str, count: u32) -> Vec<String> {
 fn a_node_joins_beside_a_dead_member_which_then_returns_with_its_disk() {
     run_test(LONGEST, async {
         let mut cluster = Cluster::start_resizable(4, false).await;
-        cluster.until_finalized().await;
+        cluster.until_founded().await;
         let mut resp = cluster.resp(1).await;
         resp.run_all(&[lines("SET KEY v", "kept", 100), lines("SET KEY v", "gone", 50)].concat()).await;
         cluster.operate("status --wait in-sync --timeout 60s").await.expect(0);
@@ -49,7 +49,7 @@ async fn start_with_small_disk(nodes: u16, disk: &SmallDisk) -> Cluster {
     let cluster = Cluster::make_resizable(nodes, 1, false).await;
     disk.hold_store(&cluster, 3);
     let cluster = cluster.started().await;
-    cluster.until_finalized().await;
+    cluster.until_founded().await;
     let client = cluster.client_in_sync(WAIT_MAX).await;
     for key in 0..200 {
         client.set(format!("large{key}"), noise(key, 10_000)).await.expect("all nodes have room");
@@ -102,7 +102,7 @@ fn an_eviction_that_would_fill_a_disk_is_refused_until_a_plan_adds_a_node() {
 fn popped_jobs_leave_the_disk_during_an_outage() {
     run_test(LONGEST, async {
         let mut cluster = Cluster::make_resizable(3, 1, false).await.with("", "op_id_window = '4s'").started().await;
-        cluster.until_finalized().await;
+        cluster.until_founded().await;
         cluster.kill(3).await;
         let mut resp = cluster.resp(1).await;
         resp.run_all(&lines("RPUSH jobs KEY", "job", 50)).await;
@@ -118,7 +118,7 @@ fn popped_jobs_leave_the_disk_during_an_outage() {
 fn the_countdown_to_a_fence_survives_the_restart_of_every_member() {
     run_test(LONGEST, async {
         let mut cluster = Cluster::make_resizable(3, 1, false).await.with("", "horizon = '60s'").started().await;
-        cluster.until_finalized().await;
+        cluster.until_founded().await;
         // A member consents to a fence only after it has caught up once.
         cluster.operate("status --wait in-sync --timeout 60s").await.expect(0);
         let first_epoch = cluster.metric(1, "cluster_epoch").await;

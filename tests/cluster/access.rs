@@ -20,15 +20,13 @@ const OPEN_COMMANDS: &str = "asking auth command discard echo exec hello multi p
      readwrite reset select sunsubscribe time tw.consistency tw.help tw.id tw.receipt tw.session tw.with unsubscribe \
      unwatch wait role sentinel";
 
-/// Starts a finalized cluster in which `default` has the password `root`.
+/// Starts a cluster in which `default` has the password `root`.
 async fn start(nodes: u16) -> Cluster {
     let cluster = Cluster::make(nodes).await.with("resp", "passwords = ['root']").with("layout", "partitions = 16");
-    let cluster = cluster.unfinalized().started().await;
+    let cluster = cluster.started().await;
     cluster.until_all_see_each_other().await;
-    let refusal = login(&cluster, 1, "default root").await.line("ACL SETUSER early on").await;
-    assert!(refusal.starts_with("-ERR") && refusal.contains("tidewater upgrade finalize"), "{refusal}");
     cluster.operate("tls issue --dir data/tls --name admin --role admin --force").await.expect(0);
-    cluster.finalize().await;
+    cluster.until_founded().await;
     cluster
 }
 
@@ -274,7 +272,7 @@ fn key_patterns_cover_sources_returned_values_scans_and_units() {
     });
 }
 
-/// Returns one of each released operation.
+/// Returns one of each variant of `Op`.
 fn every_op() -> Vec<Op> {
     let (value, by) = (Bytes::from("v"), Decimal::from_integer(1));
     let (names, from, limit) = (vec![value.clone()], 0, 10);
@@ -444,7 +442,7 @@ fn a_joining_node_enforces_the_users() {
     run_test(LONGEST, async {
         let mut cluster = Cluster::start_resizable(1, false).await;
         cluster.operate("tls issue --dir data/tls --name admin --role admin --force").await.expect(0);
-        cluster.operate("upgrade finalize --yes").await.expect(0);
+        cluster.until_founded().await;
         let mut open = cluster.resp(1).await;
         assert_eq!(open.line("ACL SETUSER ada on >pw ~* +@all").await, "+OK");
         assert_eq!(open.line("ACL SETUSER default off").await, "+OK");
@@ -458,6 +456,7 @@ fn a_joining_node_enforces_the_users() {
 fn failures_and_administrative_actions_are_logged_without_secrets() {
     run_test(LONGEST, async {
         let cluster = start(1).await;
+        cluster.operate("layout fallbacks circle --yes").await.expect(0);
         let mut root = login(&cluster, 1, "default root").await;
         assert_eq!(root.line("ACL SETUSER ada on >hunter2 ~app:* %R~shared:* +@read").await, "+OK");
         let error = root.line("ACL SETUSER ada +@all hunter3").await;
@@ -492,7 +491,7 @@ fn failures_and_administrative_actions_are_logged_without_secrets() {
         let (audit, log) = (read(), cluster.log(1));
         for line in [
             "user=\"certificate:admin\" protocol=quic",
-            "action=\"cluster command\" detail=\"finalize the upgrade\"",
+            "action=\"cluster command\" detail=\"limit the fallback nodes to circles\"",
             "action=\"acl setuser\" detail=\"ada on >(password) ~app:* %R~shared:* +@read\"",
             "action=\"acl log reset\"",
             "action=\"config\" detail=\"set slowlog-max-len\"",

@@ -30,23 +30,14 @@ const CLIENTS: u32 = 3;
 const ROUNDS: u64 = 11;
 const EXPIRES_MS: u64 = 4_000_000_000_000;
 
-/// Starts a cluster of version 5 with 16 partitions and these `[backup]` settings.
-async fn start_unfinalized(nodes: u16, backup: &str) -> Cluster {
-    let mut cluster = Cluster::make(nodes).await.with("layout", "partitions = 16").unfinalized();
+/// Starts a cluster with 16 partitions and these `[backup]` settings.
+pub async fn start(nodes: u16, backup: &str) -> Cluster {
+    let mut cluster = Cluster::make(nodes).await.with("layout", "partitions = 16");
     (1..=nodes).for_each(|number| cluster.edit_settings(number, DIRECTORY, backup));
     cluster.start_all().await;
     cluster.until_all_see_each_other().await;
-    cluster
-}
-
-async fn finalize(cluster: &Cluster) {
-    cluster.finalize().await;
+    cluster.until_founded().await;
     cluster.until_in_sync(&cluster.client().await).await;
-}
-
-pub async fn start(nodes: u16, backup: &str) -> Cluster {
-    let cluster = start_unfinalized(nodes, backup).await;
-    finalize(&cluster).await;
     cluster
 }
 
@@ -268,12 +259,9 @@ async fn only_https_needs_the_certificate_authorities_of_the_system() {
 }
 
 #[test]
-fn backups_need_a_finalized_cluster_an_admin_and_a_shared_target() {
+fn backups_need_an_admin_and_a_shared_target() {
     run_test(LONGEST, async {
-        let mut cluster = start_unfinalized(3, DIRECTORY).await;
-        assert!(cluster.operate("backup create").await.expect(1).err.contains("tidewater upgrade finalize"));
-        finalize(&cluster).await;
-
+        let mut cluster = start(3, DIRECTORY).await;
         cluster.stop(3).await;
         cluster.edit_settings(3, DIRECTORY, "target = \".\"\n");
         cluster.restart(3).await;

@@ -468,7 +468,7 @@ impl Drop for SmallDisk {
 
 /// Runs each kind of transaction and script through n1 and n2, on keys whose first owner is n3.
 async fn check_units_of_n3(cluster: &Cluster) {
-    cluster.until_finalized().await;
+    cluster.until_founded().await;
     let mut tag = 0;
     for (number, serial) in [(1, "auto"), (2, "auto"), (1, "yes"), (2, "yes")] {
         let mut resp = cluster.resp(number).await;

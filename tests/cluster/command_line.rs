@@ -47,9 +47,9 @@ async fn restarted_and_added_nodes_keep_the_flags_of_dev() {
 #[tokio::test]
 async fn keys_and_sorted_sets_handle_pages_databases_and_bad_input() {
     let cluster = Cluster::start_resizable(1, false).await;
-    cluster.operate("upgrade finalize --yes").await.expect(0);
+    cluster.until_founded().await;
     let mut resp = cluster.resp(1).await;
-    until("databases are allowed", WAIT_MAX, async || cluster.operate("zadd z --db 3 -- -inf a").await.code == 0).await;
+    until("the node takes writes", WAIT_MAX, async || cluster.operate("zadd z --db 3 -- -inf a").await.code == 0).await;
     // One hash tag puts more than a page of keys into one partition.
     let pairs: Vec<String> = (0..1_100).map(|number| format!("{{t}}\n{number} v")).collect();
     for chunk in pairs.chunks(100) {

@@ -184,7 +184,7 @@ fn blocked_log_pipe_does_not_block_the_node() {
 fn status_reports_health_in_text_json_and_exit_code() {
     run_test(LONGEST, async {
         let mut cluster = Cluster::start(3).await;
-        cluster.until_finalized().await;
+        cluster.until_founded().await;
         let level = cluster.run("status --wait level --timeout 20s").await.expect(0);
         cluster.run("status --wait in-sync --timeout 20s").await.expect(0);
         let lines: Vec<&str> = level.out.lines().take_while(|line| !line.is_empty()).collect();

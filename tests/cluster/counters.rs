@@ -6,7 +6,7 @@ use tidewater::Client;
 use tidewater::data::id::Incarnation;
 use tidewater::data::row::Row;
 
-use crate::cluster::recovery::finalized_cluster;
+use crate::cluster::recovery::founded_cluster;
 use crate::common::{Cluster, WAIT_MAX, run_test};
 
 const LONGEST: Duration = Duration::from_secs(180);
@@ -36,7 +36,7 @@ async fn incarnation_of_n1(client: &Client) -> Incarnation {
 #[test]
 fn crashes_add_neither_counter_rows_nor_context_entries() {
     run_test(LONGEST, async {
-        let (mut cluster, _) = finalized_cluster().await;
+        let (mut cluster, _) = founded_cluster().await;
         for number in 1..=3 {
             count_at(&cluster, number).await;
         }
@@ -64,7 +64,7 @@ fn crashes_add_neither_counter_rows_nor_context_entries() {
 #[test]
 fn a_store_that_silently_lost_writes_gets_a_new_incarnation() {
     run_test(LONGEST, async {
-        let (mut cluster, _) = finalized_cluster().await;
+        let (mut cluster, _) = founded_cluster().await;
         count_at(&cluster, 1).await;
         let before = incarnation_of_n1(&in_sync(&cluster).await).await;
         let files = std::fs::read_dir(cluster.node(1).store.join("store")).unwrap().map(|file| file.unwrap().path());
@@ -86,7 +86,7 @@ fn a_store_that_silently_lost_writes_gets_a_new_incarnation() {
 #[test]
 fn a_retry_counts_once_if_only_a_copy_from_a_full_sync_survives() {
     run_test(LONGEST, async {
-        let (mut cluster, _) = finalized_cluster().await;
+        let (mut cluster, _) = founded_cluster().await;
         cluster.resp(1).await.run_all(&INCREMENTS).await;
         let client = in_sync(&cluster).await;
         let (data, old) = (cluster.node(3).store.clone(), cluster.path().join("old"));

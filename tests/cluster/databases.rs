@@ -12,10 +12,8 @@ const LONGEST: Duration = Duration::from_secs(180);
 #[test]
 fn export_and_import_keep_each_key_in_its_database() {
     run_test(LONGEST, async {
-        let cluster = Cluster::start_unfinalized(1).await;
-        cluster.run("put k three --db 3").await.fails(2, &["tidewater upgrade finalize"]);
+        let cluster = Cluster::start_small(1).await;
         cluster.run("get k --db 16").await.expect(2);
-        cluster.operate("upgrade finalize --yes").await.expect(0);
         for line in ["put k zero", "put k three --db 3", "sadd k member --db 15", "siblings put c x --db 3"] {
             cluster.run(line).await.expect(0);
         }

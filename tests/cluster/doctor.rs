@@ -59,7 +59,7 @@ fn doctor_finds_a_partition_and_a_dead_node_and_leaves_no_keys() {
 fn a_monitoring_user_learns_of_risky_settings_refused_commands_and_packet_loss() {
     run_test(Duration::from_secs(150), async {
         let cluster = start_with(2, "").await;
-        cluster.operate("upgrade finalize --yes").await.expect(0);
+        cluster.until_founded().await;
         let mut resp = cluster.resp(1).await;
         for (user, rules) in [("monitor", "+@monitor"), ("writer", "+@write ~*")] {
             let create = format!("ACL SETUSER {user} on >secret {rules}");

@@ -16,7 +16,7 @@ use crate::common::{Cluster, WAIT_MAX, run_test, told, until, until_some, within
 async fn start() -> (Cluster, Client) {
     let cluster = Cluster::make_for_joiner(3).await.with("", "lanes = 2").with("layout", "partitions = 16");
     let cluster = cluster.with("feed", "retain = '1h'").with("consistency", "timeout = '20s'").started().await;
-    cluster.until_finalized().await;
+    cluster.until_founded().await;
     let client = cluster.client_in_sync(WAIT_MAX).await;
     (cluster, client)
 }
@@ -165,7 +165,7 @@ async fn crashes_of_all_nodes_add_only_the_names_of_incarnations_to_a_cursor() {
 async fn default_settings_keep_a_burst_for_a_consumer_that_lags() {
     const BURST: usize = 1_500;
     let cluster = Cluster::make(3).await.with("consistency", "timeout = '20s'").started().await;
-    cluster.until_finalized().await;
+    cluster.until_founded().await;
     let client = cluster.client_in_sync(WAIT_MAX).await;
     let mut feed = client.changes("$");
     feed.next_page().await.unwrap();

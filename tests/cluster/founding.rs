@@ -23,7 +23,6 @@ fn a_removed_member_stays_removed_through_a_cut_while_one_node_is_late() {
         for node in 1..=3 {
             cluster.restart(node).await;
         }
-        cluster.until_finalized().await;
         cluster.until_connected(&[1, 2, 3]).await;
         let (mut resp, mut number) = (cluster.resp(2).await, 0);
         until_reply(&mut resp, "EXISTS none", ":0").await;
@@ -100,7 +99,6 @@ fn a_recovery_gives_up_a_member_that_never_starts() {
         for node in 1..=3 {
             cluster.restart(node).await;
         }
-        cluster.until_finalized().await;
         cluster.until_connected(&[1, 2, 3]).await;
         until_reply(&mut cluster.resp(1).await, "SET lock:a 1", "+OK").await;
         let hash = cluster.plan("recover --timeout 3s").await;

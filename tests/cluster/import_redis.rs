@@ -47,9 +47,9 @@ impl Redis {
     }
 }
 
-async fn finalized() -> Cluster {
+async fn founded() -> Cluster {
     let cluster = Cluster::start(1).await;
-    cluster.finalize().await;
+    cluster.until_founded().await;
     cluster
 }
 
@@ -64,7 +64,7 @@ fn words(count: usize, word: impl Fn(usize) -> String) -> String {
 #[test]
 fn every_type_is_copied_with_its_ttl_and_the_rest_is_listed() {
     run_test(LONGEST, async {
-        let cluster = finalized().await;
+        let cluster = founded().await;
         let redis = Redis::start(cluster.path(), &["--requirepass", "secret"]).await;
         let (mut source, mut target) = (redis.connect().await, cluster.resp(1).await);
         for line in [
@@ -143,7 +143,7 @@ fn every_type_is_copied_with_its_ttl_and_the_rest_is_listed() {
 #[test]
 fn an_oversized_member_fails_only_its_key() {
     run_test(LONGEST, async {
-        let cluster = finalized().await;
+        let cluster = founded().await;
         let redis = Redis::start(cluster.path(), &[]).await;
         let (mut source, mut target) = (redis.connect().await, cluster.resp(1).await);
         // The member is within the limit on values, but above the limit on members of a sorted set.
@@ -165,7 +165,7 @@ fn an_oversized_member_fails_only_its_key() {
 #[test]
 fn a_source_without_current_data_is_refused_and_a_full_one_is_copied() {
     run_test(LONGEST, async {
-        let cluster = finalized().await;
+        let cluster = founded().await;
         let redis = Redis::start(cluster.path(), &[]).await;
         let (mut source, mut target) = (redis.connect().await, cluster.resp(1).await);
         source.line("SET text hello EX 1000").await;
@@ -194,7 +194,7 @@ fn a_source_without_current_data_is_refused_and_a_full_one_is_copied() {
 #[test]
 fn a_client_certificate_is_presented_to_redis() {
     run_test(LONGEST, async {
-        let cluster = finalized().await;
+        let cluster = founded().await;
         let port = free_ports(1);
         let flags = format!(
             "--tls-port {port} --tls-cert-file data/n1/n1.crt --tls-key-file data/n1/n1.key \
@@ -216,24 +216,13 @@ fn a_client_certificate_is_presented_to_redis() {
     });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_without_lists_and_streams_keeps_its_own_keys() {
-    let cluster = Cluster::start_unfinalized(1).await;
-    let redis = Redis::start(cluster.path(), &[]).await;
-    redis.connect().await.run_all(&["RPUSH queue a", "XADD events * f v"]).await;
-    cluster.operate("put events kept").await.expect(0);
-    cluster.operate("put queue kept").await.expect(0);
-    let refused = cluster.operate(&format!("import --from redis://{}", redis.address)).await.expect(1);
-    told(&refused.err, &["lists need cluster version 7", "streams need cluster version 9"]);
-    assert_eq!(cluster.resp(1).await.line("GET events").await, "kept");
-    assert_eq!(cluster.resp(1).await.line("GET queue").await, "kept");
-}
-
 #[test]
 fn a_stopped_copy_resumes() {
     run_test(LONGEST, async {
-        // Without finalization the cluster refuses database 1, which stops the copy after database 0.
-        let cluster = Cluster::start_unfinalized(1).await;
+        // A key of database 1 needs an owner that is down, which stops the copy after database 0.
+        let mut cluster = Cluster::start_small(3).await;
+        cluster.operate("policy add --prefix late --db 1 --write all").await.expect(0);
+        cluster.stop(3).await;
         let redis = Redis::start(cluster.path(), &[]).await;
         let mut source = redis.connect().await;
         source.line(&format!("MSET {}", words(1_200, |at| format!("k{at} v")))).await;
@@ -244,11 +233,12 @@ fn a_stopped_copy_resumes() {
         let long_key = "k".repeat(100_000);
         source.line(&format!("SET {long_key} x")).await;
         let line = format!("import --from redis://{}", redis.address);
-        cluster.operate(&line).await.fails(1, &["upgrade finalize", "to resume"]);
+        cluster.operate(&format!("{line} --retries 0")).await.fails(1, &["cannot copy", "to resume"]);
 
         let mut target = cluster.resp(1).await;
         target.line("SET k7 newer").await;
-        cluster.finalize().await;
+        cluster.restart(3).await;
+        cluster.until_all_see_each_other().await;
         // A key of the unfinished page was partly written, and has ended in Redis since.
         target.line("SELECT 1").await;
         target.line("SADD session a").await;
@@ -265,7 +255,7 @@ fn a_stopped_copy_resumes() {
 #[test]
 fn every_master_of_a_redis_cluster_is_copied() {
     run_test(LONGEST, async {
-        let cluster = finalized().await;
+        let cluster = founded().await;
         let one = Redis::start(cluster.path(), &["--cluster-enabled", "yes"]).await;
         let two = Redis::start(cluster.path(), &["--cluster-enabled", "yes"]).await;
         let mut masters = [one.connect().await, two.connect().await];

@@ -24,10 +24,10 @@ pub fn members(shown: &Value) -> Vec<String> {
     shown["nodes"].as_array().expect("a list").iter().map(name).collect()
 }
 
-/// Starts a finalized cluster that holds some keys.
+/// Starts a cluster that holds some keys.
 pub async fn start(nodes: u16) -> Cluster {
     let cluster = Cluster::start_resizable(nodes, false).await;
-    cluster.operate("upgrade finalize --yes").await.expect(0);
+    cluster.until_founded().await;
     let client = cluster.client_in_sync(WAIT_MAX).await;
     for at in 0..KEYS {
         client.set(format!("key:{at}"), at.to_string()).await.expect("all nodes are up");
@@ -47,16 +47,13 @@ pub async fn assert_keys_are_kept(cluster: &Cluster) {
 }
 
 #[test]
-fn a_change_needs_a_finalized_cluster_an_admin_certificate_and_a_new_name() {
+fn a_change_needs_an_admin_certificate_and_a_new_name() {
     run_test(LONGEST, async {
-        let mut cluster = Cluster::start_unfinalized(2).await;
+        let mut cluster = Cluster::start_small(2).await;
         let status = cluster.operate("status --output json").await.expect(0).json();
-        assert!(status["cluster_version"] == 5 && status["nodes"][1]["protocol"] == LATEST_VERSION, "{status}");
-        cluster.operate("layout set n1 --weight 2").await.fails(1, &["run `tidewater upgrade finalize` first"]);
-        cluster.operate("upgrade finalize").await.fails(2, &["Add --yes"]);
-        told(
-            &cluster.operate("upgrade finalize --yes").await.expect(0).out,
-            &[&format!("now runs at version {LATEST_VERSION}")],
+        assert!(
+            status["cluster_version"] == LATEST_VERSION && status["nodes"][1]["protocol"] == LATEST_VERSION,
+            "{status}"
         );
         told(
             &cluster.operate("upgrade finalize").await.expect(0).out,

@@ -17,11 +17,11 @@ use tidewater::{Client, ClientOptions, ErrorKind};
 use crate::cluster::http_api::client::Http;
 use crate::common::{Cluster, WAIT_MAX};
 
-/// Starts three nodes with two lanes each, and waits until they have the latest cluster version and are in sync.
+/// Starts three nodes with two lanes each, and waits until they have founded their cluster and are in sync.
 pub async fn start() -> (Cluster, Client) {
     let cluster = Cluster::make(3).await.with_faults().with("", "lanes = 2").with("layout", "partitions = 16");
     let cluster = cluster.with("consistency", "timeout = '20s'").started().await;
-    cluster.until_finalized().await;
+    cluster.until_founded().await;
     let client = cluster.client_in_sync(WAIT_MAX).await;
     (cluster, client)
 }

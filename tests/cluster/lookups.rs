@@ -9,7 +9,7 @@ fn an_uncached_key_costs_one_lookup_and_a_small_key_none() {
     run_test(Duration::from_secs(120), async {
         let cluster = Cluster::start_resizable(3, false).await;
         cluster.until_all_see_each_other().await;
-        cluster.finalize().await;
+        cluster.until_founded().await;
         let mut resp = cluster.resp(1).await;
 
         // An owner compares rows until it has learnt that it is in sync.

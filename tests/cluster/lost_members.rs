@@ -33,7 +33,7 @@ fn one_member_is_gone_and_another_has_a_new_disk() {
         cluster.destroy(3).await;
         cluster.destroy(2).await;
         cluster.restart(2).await;
-        cluster.until_finalized().await;
+        cluster.until_founded().await;
         assert_eq!(recover(&cluster, &["n1", "n2"]).await["new_stores"], json!(["n2"]));
     });
 }

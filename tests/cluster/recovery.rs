@@ -12,11 +12,11 @@ use crate::common::{Cluster, WAIT_MAX, run_test, until};
 const LONGEST: Duration = Duration::from_secs(240);
 const KEYS: usize = 6_000;
 
-pub async fn finalized_cluster() -> (Cluster, Client) {
+pub async fn founded_cluster() -> (Cluster, Client) {
     let cluster = Cluster::start_resizable(3, false).await;
     cluster.until_all_see_each_other().await;
     let client = cluster.client_in_sync(Duration::from_secs(10)).await;
-    cluster.finalize().await;
+    cluster.until_founded().await;
     (cluster, client)
 }
 
@@ -71,7 +71,7 @@ fn a_returning_node_catches_up_on_a_hot_key_and_the_wait_ends_under_writes() {
     let add =
         |first: usize| format!("SADD members {}", (first..first + 100).map(|at| format!("{at} ")).collect::<String>());
     run_test(LONGEST, async {
-        let (mut cluster, client) = finalized_cluster().await;
+        let (mut cluster, client) = founded_cluster().await;
         let _writer = trickle(&client);
         cluster.stop(3).await;
         send_all(&cluster, (0..10_000).step_by(100).map(add)).await;
@@ -89,7 +89,7 @@ fn a_returning_node_catches_up_on_a_hot_key_and_the_wait_ends_under_writes() {
 #[test]
 fn an_owner_that_is_behind_gives_no_unmarked_stale_read_and_the_wait_does_not_end() {
     run_test(LONGEST, async {
-        let (mut cluster, client) = finalized_cluster().await;
+        let (mut cluster, client) = founded_cluster().await;
         send_all(&cluster, (0..KEYS).step_by(30).map(|at| format!("SET k{at} old"))).await;
         cluster.until_in_sync(&client).await;
         cluster.stop(3).await;
@@ -122,7 +122,7 @@ fn an_owner_that_is_behind_gives_no_unmarked_stale_read_and_the_wait_does_not_en
 #[test]
 fn a_wiped_node_and_a_new_node_are_filled_by_snapshots_under_writes() {
     run_test(LONGEST, async {
-        let (mut cluster, client) = finalized_cluster().await;
+        let (mut cluster, client) = founded_cluster().await;
         write_old_data(&cluster, &client).await;
         let _writer = trickle(&client);
 

@@ -34,7 +34,7 @@ fn three_nodes_grow_to_five_and_shrink_to_three_new_ones_without_a_client_error(
     run_test(LONGEST, async {
         let mut cluster = Cluster::start_resizable(3, true).await;
         let load = start_load(&cluster, Consistency::default()).await;
-        cluster.operate("upgrade finalize --yes").await.expect(0);
+        cluster.until_founded().await;
 
         let (four, five) = (cluster.start_joiner().await, cluster.start_joiner().await);
         let grow = cluster.plan(&format!("add {four} {five}")).await;
@@ -123,7 +123,7 @@ async fn apply_partly(cluster: &Cluster, plan: &str, number: usize) {
 fn backups_policies_and_addresses_work_during_a_change_beside_a_dead_member() {
     run_test(LONGEST, async {
         let mut cluster = Cluster::make_resizable(3, 1, false).await.started().await;
-        cluster.operate("upgrade finalize --yes").await.expect(0);
+        cluster.until_founded().await;
         write_ballast(&cluster).await;
         let plan = plan_slow_joiner(&mut cluster).await;
         apply_partly(&cluster, &plan, 4).await;
@@ -158,7 +158,7 @@ fn backups_policies_and_addresses_work_during_a_change_beside_a_dead_member() {
 fn a_change_survives_an_abort_a_killed_joiner_and_a_partition() {
     run_test(LONGEST, async {
         let mut cluster = Cluster::start_resizable(3, true).await;
-        cluster.operate("upgrade finalize --yes").await.expect(0);
+        cluster.until_founded().await;
         write_ballast(&cluster).await;
         // A delete may miss a write that a fallback node acknowledged, so the audit needs strict quorums during faults.
         let load = start_load(&cluster, Consistency { owners_only: true, ..Consistency::default() }).await;

@@ -14,7 +14,7 @@ async fn only_intended_passwords_log_in_and_a_suspect_one_is_reported() {
     let cluster = Cluster::make(1).await.with("resp", "passwords_file = \"../../passwords\"");
     cluster.write("passwords", format!("\u{feff}{PASSWORD}\r\n# Changed in May\r\n#\r\n \r\n#harbour\r\n"));
     let cluster = cluster.started().await;
-    cluster.until_finalized().await;
+    cluster.until_founded().await;
     let input = File::open(cluster.path().join("passwords")).unwrap();
     output_of(cluster.cli().command("user set --password-stdin ada on").stdin(input)).await.expect(0);
     for (user, password, reply) in [

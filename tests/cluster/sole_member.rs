@@ -84,7 +84,7 @@ async fn a_cluster_founded_in_the_absence_of_the_others_is_never_merged_and_keep
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_of_an_earlier_cluster_with_the_same_layout_gets_no_link() {
     let mut cluster = Cluster::start_resizable(2, false).await;
-    let has_id = async |cluster: &Cluster| cluster.metric(2, "cluster_version").await > 5;
+    let has_id = async |cluster: &Cluster| cluster.metric(2, "cluster_epoch").await > 0;
     until("the cluster has an ID", WAIT_MAX, async || has_id(&cluster).await).await;
     assert_eq!(answer(&cluster, 2, "SET earlier 1").await, "+OK");
     let (store, kept) = (cluster.node(2).store.clone(), cluster.path().join("kept"));

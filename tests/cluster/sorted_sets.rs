@@ -12,10 +12,10 @@ use crate::common::{Cluster, Resp, WAIT_MAX, run_test, until};
 
 const LONGEST: Duration = Duration::from_secs(180);
 
-/// Finalizes the upgrade, and returns a client whose writes reach every owner.
-async fn finalize(cluster: &Cluster) -> Client {
+/// Waits for all nodes, and returns a client whose writes reach every owner.
+async fn client_for_all(cluster: &Cluster) -> Client {
     cluster.until_all_see_each_other().await;
-    cluster.finalize().await;
+    cluster.until_founded().await;
     let all = Consistency { write: Level::All, ..Consistency::default() };
     cluster.client().await.with(all).within(Duration::from_secs(10))
 }
@@ -39,12 +39,10 @@ fn many() -> Vec<(String, f64)> {
 #[test]
 fn both_sides_of_a_partition_merge() {
     run_test(LONGEST, async {
-        let cluster = Cluster::start_unfinalized(3).await;
+        let cluster = Cluster::start_small(3).await;
         let (mut one, mut two) = (cluster.resp(1).await, cluster.resp(2).await);
         until("the node answers", WAIT_MAX, async || one.line("EXISTS board").await == ":0").await;
-        let refused = one.line("ZADD board 1 a").await;
-        assert!(refused.starts_with("-ERR") && refused.contains("tidewater upgrade finalize"), "{refused}");
-        let client = finalize(&cluster).await;
+        let client = client_for_all(&cluster).await;
         client.add_to_sorted_set("board", many()).await.expect("added");
         client.add_to_sorted_set("session", [("old", 1.0)]).await.expect("added");
         client.add_to_hyperloglog("seen", ["again"]).await.expect("added");
@@ -98,7 +96,7 @@ fn both_sides_of_a_partition_merge() {
 fn the_client_writes_what_export_and_import_restore() {
     run_test(LONGEST, async {
         let cluster = Cluster::start(3).await;
-        let client = finalize(&cluster).await;
+        let client = client_for_all(&cluster).await;
         client.add_to_sorted_set("board", many()).await.expect("added");
         client.add_to_sorted_set("board", [(&b"\xff"[..], f64::INFINITY)]).await.expect("added");
         assert_eq!(client.increment_score("board", "m7", 1000.25).await.expect("incremented").value, 1007.25);

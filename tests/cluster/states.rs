@@ -69,7 +69,7 @@ impl Trial {
             disk.hold_store(&cluster, BROKEN);
         }
         let cluster = cluster.started().await;
-        cluster.until_finalized().await;
+        cluster.until_founded().await;
         let client = cluster.client_in_sync(WAIT_MAX).await;
         for at in 0..256 {
             client.set(format!("ballast:{at}"), noise(at, 4_096)).await.expect("all nodes are up");

@@ -180,7 +180,7 @@ fn a_restored_group_continues_where_the_backup_left_it() {
 fn a_group_continues_on_a_new_owner() {
     run_test(LONGEST, async {
         let mut cluster = Cluster::start_resizable(1, false).await;
-        cluster.finalize().await;
+        cluster.until_founded().await;
         fill(&mut connect(&cluster, 1).await, "s").await;
         let joiner = cluster.start_joiner().await;
         let add = cluster.plan(&format!("add {joiner}")).await;

@@ -56,12 +56,6 @@ impl Cluster {
         let plan = self.operate(&format!("layout {line} --output json")).await.expect(0).json();
         plan["hash"].as_str().expect("a hash").to_owned()
     }
-
-    /// Raises the cluster version, and waits until every node has adopted it.
-    pub async fn finalize(&self) {
-        self.operate("upgrade finalize --yes").await.expect(0);
-        self.until_finalized().await;
-    }
 }
 
 /// The exit code, standard output and standard error of a finished command.

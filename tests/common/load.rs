@@ -33,8 +33,7 @@ pub struct Workload {
     /// If set, the clients also write keys that they delete again, with this consistency. A delete may miss
     /// a write that a fallback node acknowledged, so a test with faults needs `owners_only` here.
     pub deletes: Option<Consistency>,
-    /// The collection that the deletes cover besides strings. Before cluster version 9, a removed member can return if a network
-    /// cut makes its addition run twice, so a test that cuts links at such a version must leave this unset.
+    /// The collection that the deletes cover besides strings.
     pub collection: Option<Collection>,
     /// If true, a client repeats each failed write, and some acknowledged increments, with the same operation ID.
     pub repeats: bool,

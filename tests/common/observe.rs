@@ -9,8 +9,8 @@ use tidewater::admin::ClusterStatus;
 
 use super::{Cluster, http_get, until};
 
-/// The cluster version to which this build finalizes.
-pub const LATEST_VERSION: u64 = 10;
+/// The cluster version of this build.
+pub const LATEST_VERSION: u64 = 11;
 
 impl Cluster {
     pub fn log(&self, number: u16) -> String {
@@ -38,11 +38,11 @@ impl Cluster {
         until(&format!("n{number} logs {text:?}"), self.wait_max, async || self.log(number).contains(text)).await;
     }
 
-    /// Waits until every running node has the latest cluster version.
-    pub async fn until_finalized(&self) {
+    /// Waits until every running node has a record on which all members have voted.
+    pub async fn until_founded(&self) {
         for node in self.local.nodes().iter().filter(|node| node.pid().is_some()) {
-            let is_finalized = async || self.metric(node.number, "cluster_version").await == LATEST_VERSION;
-            until(&format!("{} is finalized", node.name), self.wait_max, is_finalized).await;
+            let is_founded = async || self.metric(node.number, "cluster_epoch").await > 0;
+            until(&format!("{} has its cluster's record", node.name), self.wait_max, is_founded).await;
         }
     }
 

@@ -6,7 +6,6 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use tidewater::devcluster::{ClusterSpec, LocalCluster, LocalNode};
-use tidewater::storage::{Batch, DataFolder, RocksOptions, RocksStore, Space, Storage};
 use tokio::sync::{RwLock, RwLockReadGuard};
 
 use super::{Cli, Cluster, PROGRAM, WAIT_MAX, until_some};
@@ -100,16 +99,6 @@ impl Cluster {
         self
     }
 
-    /// Keeps the cluster at version 5, as if an earlier release had created n1's data directory.
-    pub fn unfinalized(self) -> Self {
-        let (folder, _) = DataFolder::open(&self.node(1).store, "n1", "dev", "").expect("created");
-        let store = RocksStore::open(&folder.store_path(), RocksOptions { memory_bytes: 0 }).expect("created");
-        let mut store_id = Batch::new();
-        store_id.put(Space::Meta, "i", vec![1; 8]);
-        store.commit(&store_id, true).expect("written");
-        self
-    }
-
     pub async fn started(mut self) -> Self {
         self.start_all().await;
         self
@@ -127,10 +116,12 @@ impl Cluster {
         Self::make(nodes).await.with_faults().started().await
     }
 
-    /// Starts a cluster at version 5, with 32 partitions, fault injection, and ports for one more node.
-    pub async fn start_unfinalized(nodes: u16) -> Self {
+    /// Starts and founds a cluster with 32 partitions, fault injection, and ports for one more node.
+    pub async fn start_small(nodes: u16) -> Self {
         let cluster = Self::create(nodes, nodes + 1, 1, shared_test_lock().await);
-        cluster.with_faults().with("layout", "partitions = 32").unfinalized().started().await
+        let cluster = cluster.with_faults().with("layout", "partitions = 32").started().await;
+        cluster.until_founded().await;
+        cluster
     }
 
     /// Creates a cluster whose nodes are assigned to zones round-robin.

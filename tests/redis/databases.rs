@@ -29,17 +29,9 @@ fn scan(resp: &mut Resp, count: usize) -> Vec<String> {
 }
 
 #[test]
-fn databases_need_a_finalized_upgrade() {
-    let cluster = Cluster::start_unfinalized();
+fn there_are_sixteen_databases() {
+    let cluster = Cluster::start("");
     let mut resp = cluster.resp(1);
-    // A new node refuses data commands until it has the other members' access rules.
-    until("the node has started", || resp.line("GET a") == "(nil)");
-    for line in ["SELECT 1", "COPY a b DB 1", "MOVE a 1"] {
-        let reply = resp.line(line);
-        assert!(reply.starts_with("-ERR DB index is out of range") && reply.contains("upgrade finalize"), "{reply}");
-    }
-    assert_eq!(resp.line("CONFIG GET databases"), "[databases, 1]");
-    cluster.until_all_answer();
     assert_eq!(resp.line("SELECT 1"), "+OK");
     assert_eq!(resp.line("CONFIG GET databases"), "[databases, 16]");
 }

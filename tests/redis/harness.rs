@@ -6,7 +6,6 @@ use std::path::Path;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use tidewater::devcluster::Resizer;
 use tokio::process::Command;
 use tokio::runtime::Runtime;
 
@@ -71,29 +70,20 @@ impl Cluster {
         Self::launch(NODES + 1, common::Cluster::with_faults).ready()
     }
 
-    /// Starts a cluster at version 5, as if an earlier release had created n1's data directory.
-    pub fn start_unfinalized() -> Self {
-        Self::launch(NODES, common::Cluster::unfinalized)
-    }
-
     fn launch(count: u16, configure: impl FnOnce(common::Cluster) -> common::Cluster) -> Self {
         let mut nodes = configure(block_on(common::Cluster::make(count)));
         nodes.wait_max = TIMEOUT;
         Self { nodes: block_on(nodes.started()) }
     }
 
-    /// Waits until every node reaches every other and has the latest cluster version.
+    /// Waits until every node reaches every other and has its cluster's record.
     pub fn until_all_answer(&self) {
         let nodes = self.nodes.local.nodes().len() as u16;
         for number in 1..=nodes {
             let mut resp = self.resp(number);
             until("all owners acknowledge", || resp.line("TW.WITH WRITE all -- SET started 1") == "+OK");
         }
-        block_on(async { Resizer::open(&self.nodes.local.data)?.finalize().await }).expect("finalized");
-        for number in 1..=nodes {
-            let mut resp = self.resp(number);
-            until("the node has the new version", || resp.ask(&["EVAL", "return 1", "1", "started"]) == ":1");
-        }
+        block_on(self.nodes.until_founded());
         assert_starts(&self.patient(1).line("TW.WITH WRITE all -- DEL started"), ":");
     }
 

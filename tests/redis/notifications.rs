@@ -83,11 +83,3 @@ fn the_setting_survives_a_restart_and_events_obey_channel_rules() {
     }
     assert_starts(&listener.reply(), "[message, __keyevent@2__:expired, session:");
 }
-
-#[test]
-fn notifications_need_the_new_cluster_version() {
-    let cluster = Cluster::start_unfinalized();
-    let mut resp = cluster.resp(1);
-    until("the node names the version", || resp.line(&format!("{SET} KEA")).contains("need cluster version 9"));
-    assert_eq!(resp.ask(&["CONFIG", "SET", "notify-keyspace-events", ""]), "+OK");
-}

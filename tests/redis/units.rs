@@ -303,25 +303,6 @@ fn a_script_is_confined_to_its_database_and_to_data_commands() {
 }
 
 #[test]
-fn units_need_the_finalized_cluster_version() {
-    let cluster = Cluster::start_unfinalized();
-    let resp = &mut cluster.resp(1);
-    until("the node has started", || resp.line("GET k") == "(nil)");
-    for reply in [
-        resp.ask(&["EVAL", ADD_ONE, "1", "k"]),
-        resp.transaction(&["INCR k"]),
-        resp.ask(&["EVAL", ADD_ONE, "2", "k", "l"]),
-        resp.ask(&["EVAL", ADD_TO_ALL, "0", "k"]),
-        resp.line("WATCH k"),
-        resp.line("TW.WITH SERIAL yes -- MSET k 1"),
-    ] {
-        assert!(reply.starts_with("-ERR") && reply.contains("tidewater upgrade finalize"), "{reply}");
-    }
-    assert_starts(&resp.transaction(&["INCR l"]), "-EXECABORT");
-    assert_eq!(resp.transaction(&["GET k", "INCR l"]), "[(nil), :1]");
-}
-
-#[test]
 fn units_obey_the_access_rules() {
     let cluster = Cluster::start("");
     let resp = &mut cluster.patient(1);

@@ -29,9 +29,7 @@ const ALL: &str = "READ all WRITE all OWNERS yes";
 async fn start() -> Cluster {
     let cluster = Cluster::make(4).await.with_faults().with("layout", "partitions = 64").started().await;
     cluster.until_all_see_each_other().await;
-    cluster.operate("upgrade finalize --yes").await.expect(0);
-    let agree = async || cluster.total("cluster_version").await == 4 * cluster.metric(1, "cluster_version").await;
-    until("all nodes have one cluster version", cluster.wait_max, agree).await;
+    cluster.until_founded().await;
     settle(&cluster).await;
     cluster
 }

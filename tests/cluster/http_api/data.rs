@@ -179,14 +179,13 @@ async fn all_pages(http: &Http, path: &str, field: &str) -> Vec<Value> {
 
 #[tokio::test]
 async fn pages_list_every_key_and_member_once() {
-    let cluster = Cluster::make(1).await.with("consistency", "timeout = '20s'").unfinalized().started().await;
+    let cluster = Cluster::make(1).await.with("consistency", "timeout = '20s'").started().await;
+    cluster.until_founded().await;
     let http = Http::new(&cluster, 1);
     // The keys with a hash tag share a partition, which therefore takes several pages.
     let keys: BTreeSet<String> = (0..30).flat_map(|at| [format!("key{at}"), format!("{{tag}}{at}")]).collect();
     http.batch(keys.iter().map(|key| json!({ "op": "put", "key": key, "value": "" })).collect::<Vec<_>>()).await;
     http.send("POST /v1/sets/set", json!({ "add": keys }).to_string()).await.ok();
-    assert_eq!(http.send("PUT /v1/kv/other?db=3", "3").await.problem(), "422 ERR", "the cluster is not finalized");
-    cluster.operate("upgrade finalize --yes").await.expect(0);
     http.send("PUT /v1/kv/other?db=3", "3").await.ok();
 
     let sorted = |entries: Vec<Value>| {
@@ -207,7 +206,7 @@ async fn pages_list_every_key_and_member_once() {
 #[tokio::test]
 async fn sorted_sets_are_read_by_score_and_listed_with_their_type() {
     let (cluster, http) = one_node().await;
-    cluster.operate("upgrade finalize --yes").await.expect(0);
+    cluster.until_founded().await;
     let scored = |member: &str, score: Value| json!({ "member": member, "score": score });
     let members = [scored("a", json!(1)), scored("b", json!(2.5)), scored("c", json!("inf")), scored("d", json!(3))];
     let change = async |body: Value| http.send("POST /v1/sorted-sets/z", body.to_string()).await.ok();
@@ -278,7 +277,7 @@ async fn one_node_shows_and_reaches_both_sides_of_a_partition() {
 #[tokio::test]
 async fn every_type_has_a_ttl_and_entries_are_read_singly() {
     let (cluster, http) = one_node().await;
-    cluster.operate("upgrade finalize --yes").await.expect(0);
+    cluster.until_founded().await;
     let mut resp = cluster.resp(1).await;
     until("sorted sets are allowed", WAIT_MAX, async || resp.line("ZADD z 1 a").await == ":1").await;
     for line in [

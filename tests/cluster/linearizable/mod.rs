@@ -114,7 +114,7 @@ async fn survive(cluster: &mut Cluster, workloads: &mut Workloads, fault: Fault,
 async fn serial_commands_stay_linearizable_under_faults_and_plain_ones_do_not() {
     let mut cluster = Cluster::start_resizable(3, true).await;
     within(LONGEST, async {
-        cluster.operate("upgrade finalize --yes").await.expect(0);
+        cluster.until_founded().await;
         let client = cluster.client_in_sync(Duration::from_secs(10)).await;
         let load = Load::start(&cluster, Workload { clients: 1, repeats: true, ..Workload::default() }).await;
         until("the cluster has data", WAIT_MAX * 2, async || load.acknowledged() > 300).await;
