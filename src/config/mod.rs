@@ -16,7 +16,6 @@ use toml::de::DeTable;
 use tracing_subscriber::EnvFilter;
 
 use crate::api::http::ApiSettings;
-use crate::api::resp::UnitSettings;
 use crate::data::consistency::Consistency;
 use crate::data::id::NodeId;
 use crate::host::options::{HostSettings, LogConfig, NodeConfig, TlsConfig};
@@ -51,13 +50,6 @@ pub struct Loaded {
 /// Settings kept outside [`NodeConfig`], because a new field there would break programs that use a struct literal.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ExtraSettings {
-    /// `resp.retry_prefixes`: a failed command that had no effect gets an error code that makes cluster clients retry.
-    pub resp_retry_prefixes: bool,
-    /// `resp.allow_flush`: `FLUSHDB` and `FLUSHALL` are allowed.
-    pub resp_allow_flush: bool,
-    /// `resp.cluster_port_offset`: the distance from the RESP port to the port for cluster clients, or 0 for none.
-    pub resp_cluster_port_offset: u16,
-    pub resp_units: UnitSettings,
     /// `shutdown_delay`: the time for which a stopping node fails its readiness probes but still serves requests.
     pub shutdown_delay_ms: u64,
     pub log_format: LogFormat,
@@ -337,15 +329,16 @@ fn read_listeners<'a>(
     config.resp.open = reader.or(&resp, "open", switch(), defaults.open);
     config.resp.connections_max = reader.or(&resp, "connections_max", whole(1, 1_000_000), defaults.connections_max);
     config.resp.pipeline_max = reader.or(&resp, "pipeline_max", whole(1, 1_000_000), defaults.pipeline_max);
-    extra.resp_retry_prefixes = reader.or(&resp, "retry_prefixes", switch(), extra.resp_retry_prefixes);
-    extra.resp_allow_flush = reader.or(&resp, "allow_flush", switch(), extra.resp_allow_flush);
-    let units = &mut extra.resp_units;
-    units.multi_key_transactions = reader.or(&resp, "multi_key_transactions", switch(), units.multi_key_transactions);
-    units.script_timeout_ms = reader.or(&resp, "script_timeout", time_ms(10, 60_000), units.script_timeout_ms);
-    units.script_memory_bytes = reader.or(&resp, "script_memory", size(1 << 20, 1 << 30), units.script_memory_bytes);
+    config.resp.retry_prefixes = reader.or(&resp, "retry_prefixes", switch(), defaults.retry_prefixes);
+    config.resp.allow_flush = reader.or(&resp, "allow_flush", switch(), defaults.allow_flush);
+    config.resp.multi_key_transactions =
+        reader.or(&resp, "multi_key_transactions", switch(), defaults.multi_key_transactions);
+    config.resp.script_timeout_ms = reader.or(&resp, "script_timeout", time_ms(10, 60_000), defaults.script_timeout_ms);
+    config.resp.script_memory_bytes =
+        reader.or(&resp, "script_memory", size(1 << 20, 1 << 30), defaults.script_memory_bytes);
     let offset_max = u64::from(u16::MAX - config.resp.listen.port());
-    extra.resp_cluster_port_offset =
-        reader.or(&resp, "cluster_port_offset", whole(0, offset_max), extra.resp_cluster_port_offset);
+    config.resp.cluster_port_offset =
+        reader.or(&resp, "cluster_port_offset", whole(0, offset_max), defaults.cluster_port_offset);
 
     let acl = reader.section(root, "acl");
     extra.host.restores_default_user = reader.or(&acl, "restore_default", switch(), false);

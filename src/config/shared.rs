@@ -21,7 +21,7 @@ pub(crate) fn shared_settings(config: &NodeConfig, extra: &ExtraSettings) -> Vec
     let values = [
         ("cluster", config.cluster.clone()),
         ("quic.frame_size_max", config.quic.frame_bytes_max.to_string()),
-        ("resp.cluster_port_offset", extra.resp_cluster_port_offset.to_string()),
+        ("resp.cluster_port_offset", config.resp.cluster_port_offset.to_string()),
         ("http.protect_status", extra.http.protect_status.to_string()),
         ("tls.refused", refused.join(",")),
         ("limits.key_size_max", config.limits.key_bytes_max.to_string()),

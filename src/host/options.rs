@@ -153,6 +153,18 @@ pub struct RespConfig {
     pub connections_max: u32,
     /// The most commands in flight per connection. Further ones wait in the socket. Default 128.
     pub pipeline_max: u32,
+    /// A failed command that had no effect gets an error code that makes cluster clients retry. Default false.
+    pub retry_prefixes: bool,
+    /// Allows `FLUSHDB` and `FLUSHALL`. Default false.
+    pub allow_flush: bool,
+    /// The distance from the RESP port to the port for cluster clients. The default, 0, means no such port.
+    pub cluster_port_offset: u16,
+    /// Allows a transaction that names more than one key. Default true.
+    pub multi_key_transactions: bool,
+    /// The longest time for which one script may run, including its commands. Default 5,000.
+    pub script_timeout_ms: u64,
+    /// The memory limit of one script. Default 64 MiB.
+    pub script_memory_bytes: u64,
 }
 
 /// The HTTP listener for health checks, metrics, status and, if enabled, the HTTP API.
@@ -264,6 +276,12 @@ impl NodeConfig {
                 open: false,
                 connections_max: 10_000,
                 pipeline_max: 128,
+                retry_prefixes: false,
+                allow_flush: false,
+                cluster_port_offset: 0,
+                multi_key_transactions: true,
+                script_timeout_ms: 5_000,
+                script_memory_bytes: 64 << 20,
             },
             http: HttpConfig { listen: listen(|member| &member.http) },
             limits: Limits::default(),

@@ -17,7 +17,7 @@ use super::cluster::services::Services;
 use super::flags::{ADMIN, BLOCKING, FAST, FLAG_NAMES, Flags, MOVABLE, READ, WRITE};
 use super::keys::keyspace::KeyCounter;
 use super::limits::memory::{self, ClientMemory};
-use super::options::{RespOptions, ServerSettings};
+use super::options::RespOptions;
 use super::plan::{Plan, Scope};
 use super::protocol::error::Refusal;
 use super::protocol::parser;
@@ -179,7 +179,6 @@ pub struct Server {
     pub(super) memory: Arc<ClientMemory>,
     /// Time unit of the timeouts for clients that hold memory: one second, except in tests.
     pub(super) tick: Duration,
-    pub(super) settings: ServerSettings,
     cut_off: CutOffCache,
     pub(super) referrals: Referrals,
     pub(super) services: Services,
@@ -208,10 +207,9 @@ const FLUSHES_MAX: usize = 32;
 pub(super) const AWAITED_KEYS_MAX: u32 = 100_000;
 
 impl Server {
-    pub(super) fn with_settings(options: RespOptions, settings: ServerSettings, port: u16, commands: Table) -> Self {
-        let memory = Arc::new(ClientMemory::new(memory::limit_for(settings.memory_bytes)));
+    pub(super) fn with_commands(options: RespOptions, port: u16, commands: Table) -> Self {
+        let memory = Arc::new(ClientMemory::new(memory::limit_for(options.memory_bytes)));
         Self {
-            options,
             port,
             commands,
             clients: Mutex::new(BTreeMap::new()),
@@ -223,11 +221,10 @@ impl Server {
             turned_away: Semaphore::new(TURNED_AWAY_MAX),
             memory: memory.clone(),
             tick: Duration::from_secs(1),
-            settings,
             cut_off: CutOffCache::default(),
             referrals: Referrals::default(),
             services: Services::default(),
-            scripts: Scripts::new(settings.units, memory),
+            scripts: Scripts::new(&options, memory),
             broker: Arc::default(),
             awaited_keys: Arc::new(Semaphore::new(AWAITED_KEYS_MAX as usize)),
             shared_reads: Default::default(),
@@ -236,11 +233,12 @@ impl Server {
             key_counters: Default::default(),
             node: OnceLock::new(),
             access: OnceLock::new(),
+            options,
         }
     }
 
     pub(crate) fn allowing_flushes(mut self) -> Self {
-        self.settings.allows_flush = true;
+        self.options.allows_flush = true;
         self
     }
 
@@ -268,7 +266,7 @@ impl Server {
 
     /// Returns the distance from the RESP port to the port that `client` uses. A `MOVED` names the same kind of port.
     pub(super) fn port_offset(&self, client: &Client) -> u16 {
-        if client.is_on_cluster_port() { self.settings.cluster_port_offset } else { 0 }
+        if client.is_on_cluster_port() { self.options.cluster_port_offset } else { 0 }
     }
 
     /// Like [`sends_clients_away`], but cheap enough for periodic checks while the node is not cut off.

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use super::cluster::failover;
 use super::context::{AWAITED_KEYS_MAX, Server};
-use super::options::{RespOptions, ServerSettings};
+use super::options::RespOptions;
 use super::recovery::POPS_MAX;
 use super::{commands, connection};
 use crate::api::backend::Backend;
@@ -52,7 +52,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 impl Server {
     pub fn new(options: RespOptions, port: u16) -> Self {
-        Self::with_settings(options, ServerSettings::default(), port, commands::all())
+        Self::with_commands(options, port, commands::all())
     }
 }
 
@@ -61,28 +61,17 @@ impl Server {
 ///
 /// If the node's store fails, open connections are closed, and new connections get the error and are closed. Cluster
 /// clients look for another node when a connection closes, but not after an error code they do not know.
+///
+/// The second listener is for cluster clients; see [`RespOptions::cluster_port_offset`].
 pub async fn serve<A: Accept, B: Backend>(
-    listener: TcpListener,
-    accept: A,
-    backend: B,
-    options: RespOptions,
-    shutdown: watch::Receiver<bool>,
-) -> io::Result<()> {
-    serve_both((listener, None), accept, backend, options, ServerSettings::default(), shutdown).await
-}
-
-/// Like [`serve`], with additional settings and an optional second listener for cluster clients (see
-/// [`ServerSettings::cluster_port_offset`]).
-pub(crate) async fn serve_both<A: Accept, B: Backend>(
     (listener, cluster_listener): (TcpListener, Option<TcpListener>),
     accept: A,
     backend: B,
     options: RespOptions,
-    settings: ServerSettings,
     mut shutdown: watch::Receiver<bool>,
 ) -> io::Result<()> {
     let port = listener.local_addr()?.port();
-    let server = Arc::new(Server::with_settings(options, settings, port, commands::all()));
+    let server = Arc::new(Server::new(options, port));
     if let Some(node) = backend.as_handle() {
         server.attach(node);
         super::unit::host_scripts(&server, node);
@@ -158,7 +147,7 @@ async fn serve_one<A: Accept, B: Backend>(
         |found: io::Result<std::net::SocketAddr>| found.map_or_else(|_| "?".into(), |found| found.to_string());
     let (peer, local) = (address(stream.peer_addr()), address(stream.local_addr()));
     if let Some(error) = backend.failure() {
-        let error = failover::with_retry_prefix(error.into(), &server.settings, || true);
+        let error = failover::with_retry_prefix(error.into(), &server.options, || true);
         return reject(&server, stream, &error.text).await;
     }
     let Some(client) = server.enter(peer, local, backend.wall_ms()) else {

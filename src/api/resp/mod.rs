@@ -56,8 +56,6 @@ mod unit;
 mod wait;
 mod watches;
 
-pub(crate) use listener::serve_both;
 pub use listener::{Accept, Plain, serve};
 pub use options::RespOptions;
-pub(crate) use options::{ServerSettings, UnitSettings};
 pub(crate) use unit::lane_interpreter;

@@ -1,15 +1,13 @@
 //! The settings of the RESP server.
 
-use std::fmt;
 use std::time::Duration;
 
 use crate::data::consistency::Consistency;
-use crate::net::secret::SecretValue;
 
 /// The version of Redis whose commands the server follows.
 pub(super) const REDIS_VERSION: &str = "7.2.4";
 
-/// Settings of the RESP server.
+/// Settings of the RESP server. They include passwords, so they have no debug output.
 #[derive(Clone)]
 pub struct RespOptions {
     /// Passwords accepted for the user `default`. If empty, clients need not authenticate.
@@ -35,23 +33,22 @@ pub struct RespOptions {
     /// Time allowed for the TLS handshake, and again for authentication if passwords are set. Slower clients are
     /// disconnected; otherwise unauthenticated clients could occupy every connection.
     pub stranger_wait: Duration,
-}
-
-impl fmt::Debug for RespOptions {
-    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
-        out.debug_struct("RespOptions")
-            .field("passwords", &SecretValue::new(&self.passwords))
-            .field("max_connections", &self.max_connections)
-            .field("value_size_max", &self.value_size_max)
-            .field("key_size_max", &self.key_size_max)
-            .field("message_size_max", &self.message_size_max)
-            .field("command_size_max", &self.command_size_max)
-            .field("timeout_ms", &self.timeout_ms)
-            .field("pipeline_max", &self.pipeline_max)
-            .field("consistency", &self.consistency)
-            .field("stranger_wait", &self.stranger_wait)
-            .finish()
-    }
+    /// If true, errors that applied no change start with `TRYAGAIN` or `CLUSTERDOWN`, on which cluster clients retry.
+    pub retry_prefixes: bool,
+    /// The node's `memory` setting, from which the budget for client buffers is derived.
+    pub memory_bytes: u64,
+    /// If true, `FLUSHDB` and `FLUSHALL` are allowed.
+    pub allows_flush: bool,
+    /// If not 0, every node has a second listener this many ports above its first, and the slot map names those
+    /// listeners. Only cluster clients find them, so key scans there cover only the node's own slots, and a node that
+    /// cannot serve replies `MOVED`.
+    pub cluster_port_offset: u16,
+    /// If false, `EXEC` refuses a transaction that names more than one key.
+    pub multi_key_transactions: bool,
+    /// The longest time for which one script may run, including its commands.
+    pub script_timeout_ms: u64,
+    /// The memory limit of one script.
+    pub script_memory_bytes: u64,
 }
 
 impl Default for RespOptions {
@@ -67,51 +64,13 @@ impl Default for RespOptions {
             pipeline_max: 128,
             consistency: Consistency::default(),
             stranger_wait: Duration::from_secs(10),
-        }
-    }
-}
-
-/// Further settings of the RESP server. Adding them as fields of [`RespOptions`] would break the public API.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ServerSettings {
-    /// If true, errors that applied no change start with `TRYAGAIN` or `CLUSTERDOWN`, on which cluster clients retry.
-    pub retry_prefixes: bool,
-    /// The node's `memory` setting, from which the budget for client buffers is derived.
-    pub memory_bytes: u64,
-    /// If true, `FLUSHDB` and `FLUSHALL` are allowed.
-    pub allows_flush: bool,
-    /// If not 0, every node has a second listener this many ports above its first, and the slot map names those
-    /// listeners. Only cluster clients find them, so key scans there cover only the node's own slots, and a node that
-    /// cannot serve replies `MOVED`.
-    pub cluster_port_offset: u16,
-    pub units: UnitSettings,
-}
-
-impl Default for ServerSettings {
-    fn default() -> Self {
-        Self {
             retry_prefixes: false,
             memory_bytes: 256 << 20,
             allows_flush: false,
             cluster_port_offset: 0,
-            units: UnitSettings::default(),
+            multi_key_transactions: true,
+            script_timeout_ms: 5_000,
+            script_memory_bytes: 64 << 20,
         }
-    }
-}
-
-/// The settings of transactions and scripts.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct UnitSettings {
-    /// If false, `EXEC` refuses a transaction that names more than one key.
-    pub multi_key_transactions: bool,
-    /// The longest time for which one script may run, including its commands.
-    pub script_timeout_ms: u64,
-    /// The memory limit of one script.
-    pub script_memory_bytes: u64,
-}
-
-impl Default for UnitSettings {
-    fn default() -> Self {
-        Self { multi_key_transactions: true, script_timeout_ms: 5_000, script_memory_bytes: 64 << 20 }
     }
 }

@@ -16,7 +16,7 @@ use crate::api::backend::Backend;
 use crate::api::resp::execute::send_action;
 use crate::api::resp::limits::memory::{self, ClientMemory};
 use crate::api::resp::lua::{self, Failure, Meter, Pool, TimeSlices};
-use crate::api::resp::options::UnitSettings;
+use crate::api::resp::options::RespOptions;
 use crate::api::resp::plan::RequestOptions;
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{Answer, ErrorReply};
@@ -53,7 +53,8 @@ pub(super) type Placed = (ScriptId, u16);
 
 /// The scripts of one RESP server.
 pub(super) struct Scripts {
-    settings: UnitSettings,
+    timeout_ms: u64,
+    memory_bytes: u64,
     cache: Mutex<ScriptCache>,
     /// The scripts that a lane has found unfit, each with its venue and the monotonic time until which that applies.
     unfit: Mutex<BTreeMap<Placed, (Venue, u64)>>,
@@ -77,9 +78,10 @@ pub(super) fn parse_id(text: &[u8]) -> Option<ScriptId> {
 }
 
 impl Scripts {
-    pub fn new(settings: UnitSettings, memory: Arc<ClientMemory>) -> Self {
+    pub fn new(options: &RespOptions, memory: Arc<ClientMemory>) -> Self {
         Self {
-            settings,
+            timeout_ms: options.script_timeout_ms,
+            memory_bytes: options.script_memory_bytes,
             cache: Mutex::default(),
             unfit: Mutex::default(),
             threads: Arc::new(Semaphore::new(RUNNING_MAX)),
@@ -91,12 +93,12 @@ impl Scripts {
 
     /// Returns the limits for one run of a script.
     pub(super) fn meter(&self) -> Meter {
-        Meter::new(self.settings.script_memory_bytes as usize, self.memory.clone(), self.slices.clone())
+        Meter::new(self.memory_bytes as usize, self.memory.clone(), self.slices.clone())
     }
 
     /// Returns the limits for one run in a lane.
     pub(super) fn brief_meter(&self, until_us: u64) -> Meter {
-        Meter::brief(self.settings.script_memory_bytes as usize, self.memory.clone(), until_us)
+        Meter::brief(self.memory_bytes as usize, self.memory.clone(), until_us)
     }
 
     pub(super) fn venue(&self, script: Placed, now_us: u64) -> Venue {
@@ -180,7 +182,7 @@ impl Scripts {
 
     /// Returns the error reply for a script that failed.
     pub(super) fn describe(&self, failure: Failure, id: ScriptId) -> ErrorReply {
-        let UnitSettings { script_timeout_ms: ms, script_memory_bytes: bytes, .. } = self.settings;
+        let (ms, bytes) = (self.timeout_ms, self.memory_bytes);
         match failure {
             Failure::Syntax(text) => format!("ERR Error compiling script (new function): {text}").into(),
             Failure::Raised(text) => ErrorReply::of_script(format!("{text} script: {}", hex::encode(id))),

@@ -21,7 +21,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
 use crate::api::http::{self, HttpOptions};
-use crate::api::resp::{self, Plain, RespOptions, ServerSettings};
+use crate::api::resp::{self, Plain, RespOptions};
 use crate::config::reader::Place;
 use crate::config::{self, ExtraSettings, Loaded};
 use crate::host::options::{NEW_CLUSTER_VARIABLE, NodeConfig};
@@ -206,8 +206,8 @@ async fn start(
     let connections_max = connections_max(config.resp.connections_max, open_files_max());
     let resp_socket = bind(config.resp.listen).map_err(no_resp)?;
     let http_socket = bind(config.http.listen).map_err(no_http)?;
-    let cluster_address = (extra.resp_cluster_port_offset > 0)
-        .then(|| SocketAddr::new(config.resp.listen.ip(), config.resp.listen.port() + extra.resp_cluster_port_offset));
+    let cluster_address = (config.resp.cluster_port_offset > 0)
+        .then(|| SocketAddr::new(config.resp.listen.ip(), config.resp.listen.port() + config.resp.cluster_port_offset));
     let no_cluster = |error: std::io::Error| {
         failed(&format_args!("cannot listen for cluster clients (setting resp.cluster_port_offset): {error}"))
     };
@@ -240,14 +240,14 @@ async fn start(
         pipeline_max: config.resp.pipeline_max as usize,
         command_size_max: config.limits.command_bytes_max as usize,
         consistency: config.consistency,
-        ..RespOptions::default()
-    };
-    let settings = ServerSettings {
-        retry_prefixes: extra.resp_retry_prefixes,
+        retry_prefixes: config.resp.retry_prefixes,
         memory_bytes: config.memory_bytes,
-        allows_flush: extra.resp_allow_flush,
-        cluster_port_offset: extra.resp_cluster_port_offset,
-        units: extra.resp_units,
+        allows_flush: config.resp.allow_flush,
+        cluster_port_offset: config.resp.cluster_port_offset,
+        multi_key_transactions: config.resp.multi_key_transactions,
+        script_timeout_ms: config.resp.script_timeout_ms,
+        script_memory_bytes: config.resp.script_memory_bytes,
+        ..RespOptions::default()
     };
     let http_options = HttpOptions { key_size_max: config.limits.key_bytes_max as usize, ..HttpOptions::default() };
     let api = Some(http::Api::new(host.handle().clone(), &config, extra.http, host.identity().clone()));
@@ -255,9 +255,9 @@ async fn start(
     let handle = host.handle().clone();
     let resp = if config.resp.tls {
         let acceptor = resp_server_config(host.identity(), false).map_err(|error| failed(&error))?;
-        task::spawn(resp::serve_both(listener, Tls(acceptor), handle, options, settings, closed))
+        task::spawn(resp::serve(listener, Tls(acceptor), handle, options, closed))
     } else {
-        task::spawn(resp::serve_both(listener, Plain, handle, options, settings, closed))
+        task::spawn(resp::serve(listener, Plain, handle, options, closed))
     };
     tracing::info!(node = name, quic = %config.quic.listen, resp = %config.resp.listen, "ready");
     Ok(Running { host, resp, http, close })

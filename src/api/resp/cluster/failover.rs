@@ -11,7 +11,7 @@
 use std::sync::Mutex;
 
 use crate::api::resp::cluster::node_info::NodeInfo;
-use crate::api::resp::options::ServerSettings;
+use crate::api::resp::options::RespOptions;
 use crate::api::resp::protocol::outcome::{Code, ErrorReply};
 use crate::data::consistency::Consistency;
 use crate::host::locks::lock_anyway as lock;
@@ -111,19 +111,19 @@ pub(in crate::api::resp) fn retry_prefix(
 /// Adds the [`retry_prefix`] if `resp.retry_prefixes` is set.
 pub(in crate::api::resp) fn with_retry_prefix(
     error: ErrorReply,
-    settings: &ServerSettings,
+    options: &RespOptions,
     is_cut_off: impl FnOnce() -> bool,
 ) -> ErrorReply {
-    match settings.retry_prefixes.then(|| retry_prefix(&error, is_cut_off)).flatten() {
+    match options.retry_prefixes.then(|| retry_prefix(&error, is_cut_off)).flatten() {
         Some(prefix) => error.prefixed(prefix),
         None => error,
     }
 }
 
 /// Returns true if the client gets `error` with a word on which some libraries send their whole pipeline again.
-pub(in crate::api::resp) fn invites_resend(error: &ErrorReply, settings: &ServerSettings) -> bool {
+pub(in crate::api::resp) fn invites_resend(error: &ErrorReply, options: &RespOptions) -> bool {
     error.code_if_not_applied() == Some(Code::NoReplicas)
-        || settings.retry_prefixes && retry_prefix(error, || false).is_some()
+        || options.retry_prefixes && retry_prefix(error, || false).is_some()
 }
 
 /// Returns true if the members that are down may make a command on `slot` fail with `NOREPLICAS`. A serial command also

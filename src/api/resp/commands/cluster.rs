@@ -105,7 +105,7 @@ fn cluster(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         let placement = Placement::of(call.facts);
         let up = failover::advertised_liveness(&placement, &call.session.consistency);
         let referred = refer(call, &placement);
-        let placement = match call.server.settings.cluster_port_offset {
+        let placement = match call.server.options.cluster_port_offset {
             0 => placement,
             offset => placement.with_masters_only(&up).with_port_offset(offset),
         };
@@ -117,7 +117,7 @@ fn cluster(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         build(&placement, map)
     };
     let discover = |build: &dyn Fn(&dyn NodeInfo, SlotMap) -> Frame| {
-        if call.server.settings.cluster_port_offset == 0 {
+        if call.server.options.cluster_port_offset == 0 {
             call.server.broker.discovery.record_answer(call.server.node());
         }
         describe(build)
@@ -126,7 +126,7 @@ fn cluster(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         ("SLOTS", []) => discover(&slots),
         ("SHARDS", []) => discover(&shards),
         ("NODES", []) => {
-            let trusts_map = call.server.settings.cluster_port_offset != 0;
+            let trusts_map = call.server.options.cluster_port_offset != 0;
             describe(&|facts, map: SlotMap| Frame::Verbatim(nodes(facts, &map, trusts_map)))
         }
         ("INFO", []) => {

@@ -36,7 +36,7 @@ fn flush(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         _ => return Err(SYNTAX.into()),
     }
     let name = call.name.to_ascii_uppercase();
-    if !call.server.settings.allows_flush {
+    if !call.server.options.allows_flush {
         return Err(format!("ERR {name} is turned off on this node: set resp.allow_flush = true to allow it").into());
     }
     if call.is_named {

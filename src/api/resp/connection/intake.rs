@@ -239,7 +239,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return Err(memory::exhausted().into());
         }
         // Only without a cluster port must a departed node infer from the slots whether its client follows a redirect.
-        if self.server.settings.cluster_port_offset == 0 {
+        if self.server.options.cluster_port_offset == 0 {
             self.cluster_client.record_command(style.slot);
         }
         let offset = self.server.port_offset(&self.session.client);

@@ -49,7 +49,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.pipeline.record_result(style.role, answer);
         if let Err(error) = answer
             && !style.silent
-            && failover::invites_resend(error, &self.server.settings)
+            && failover::invites_resend(error, &self.server.options)
         {
             self.pipeline.record_invitation(ticket, error, clock::mono_us());
         }
@@ -182,7 +182,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if let Some(text) = backend.as_handle().and_then(|node| node.reworded(&error.text)) {
             error.text = text.into();
         }
-        Frame::Error(failover::with_retry_prefix(error, &self.server.settings, || self.server.is_cut_off(backend)).text)
+        Frame::Error(failover::with_retry_prefix(error, &self.server.options, || self.server.is_cut_off(backend)).text)
     }
 
     /// Returns true if the connection should be closed in place of the "unavailable" error that was just dequeued.
@@ -193,7 +193,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let is_on_cluster_port = self.session.client.is_on_cluster_port();
         let needs_closing = if is_on_cluster_port { slot.is_none() } else { self.server.broker.discovery.is_used() };
         needs_closing
-            && !self.server.settings.retry_prefixes
+            && !self.server.options.retry_prefixes
             && self.queue.is_empty()
             && self.overflow.is_none()
             && self.has_default_session()

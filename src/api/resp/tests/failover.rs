@@ -4,7 +4,6 @@ use super::*;
 use crate::api::resp::client_state::Client;
 use crate::api::resp::cluster::failover::{ClusterClient, advertised_liveness, retry_prefix};
 use crate::api::resp::cluster::{ranking, redirect};
-use crate::api::resp::{ServerSettings, commands};
 use crate::data::consistency::Level;
 use crate::ring::slot;
 
@@ -39,8 +38,8 @@ fn discovering_client(node: &Node) -> TestClient {
 
 /// Returns a client of the RESP port and one of the cluster port, which is 100 above it.
 async fn clients_of_both_ports(node: &Node) -> [TestClient; 2] {
-    let settings = ServerSettings { cluster_port_offset: 100, ..ServerSettings::default() };
-    let server = Arc::new(Server::with_settings(RespOptions::default(), settings, 7001, commands::all()));
+    let options = RespOptions { cluster_port_offset: 100, ..RespOptions::default() };
+    let server = Arc::new(Server::new(options, 7001));
     let mut clients = [(); 2].map(|()| TestClient::on(&server, node));
     server.clients()[1].use_cluster_port();
     for client in &mut clients {
@@ -186,8 +185,8 @@ async fn a_pipeline_with_an_applied_write_is_answered_completely() {
 
 #[tokio::test]
 async fn retry_prefixes_mark_only_errors_that_applied_nothing() {
-    let settings = ServerSettings { retry_prefixes: true, ..ServerSettings::default() };
-    let server = Arc::new(Server::with_settings(RespOptions::default(), settings, 7001, commands::all()));
+    let options = RespOptions { retry_prefixes: true, ..RespOptions::default() };
+    let server = Arc::new(Server::new(options, 7001));
     let node = node_seeing("+--");
     let mut client = TestClient::on(&server, &node);
     assert!(client.ask("SET a 1\r\n").await.starts_with("-CLUSTERDOWN NOREPLICAS "));

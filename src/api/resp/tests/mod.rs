@@ -850,7 +850,7 @@ async fn a_failed_store_closes_client_connections() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = listener.local_addr().unwrap();
     let (stop, stopped) = watch::channel(false);
-    let served = tokio::spawn(serve(listener, Plain, node.clone(), RespOptions::default(), stopped));
+    let served = tokio::spawn(serve((listener, None), Plain, node.clone(), RespOptions::default(), stopped));
     let mut client = TcpStream::connect(at).await.unwrap();
     client.write_all(b"PING\r\n").await.unwrap();
     let mut pong = [0; 7];

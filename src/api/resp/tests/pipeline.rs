@@ -1,7 +1,6 @@
 //! Tests that a client which resends a pipeline after its first error repeats no write.
 
 use super::*;
-use crate::api::resp::{ServerSettings, commands};
 
 const UNAVAILABLE: RequestError = RequestError::Unavailable { needed: 2, reachable: 1, missing: Vec::new() };
 const SKIPPED: &str = "-NOREPLICAS not executed, because an earlier command of its pipeline was refused";
@@ -88,8 +87,8 @@ async fn the_rest_of_a_pipeline_is_refused_although_it_arrives_after_the_error()
 
 #[tokio::test]
 async fn a_retry_prefix_is_left_out_once_a_later_write_has_run() {
-    let settings = ServerSettings { retry_prefixes: true, ..ServerSettings::default() };
-    let server = Arc::new(Server::with_settings(RespOptions::default(), settings, 7001, commands::all()));
+    let options = RespOptions { retry_prefixes: true, ..RespOptions::default() };
+    let server = Arc::new(Server::new(options, 7001));
     let node = Node::new([]);
     node.state().refuses = |key, _| (key == "lock").then(disk_full);
     let mut client = TestClient::on(&server, &node);

@@ -14,9 +14,8 @@ fn restore(count: usize) -> Vec<u8> {
 #[tokio::test]
 async fn a_payload_is_parsed_only_within_the_memory_budget() {
     let node = Node::new([]);
-    let settings = crate::api::resp::ServerSettings { memory_bytes: 32 << 20, ..Default::default() };
-    let commands = crate::api::resp::commands::all();
-    let server = Arc::new(Server::with_settings(RespOptions::default(), settings, 7001, commands));
+    let options = RespOptions { memory_bytes: 32 << 20, ..Default::default() };
+    let server = Arc::new(Server::new(options, 7001));
     let mut client = TestClient::on(&server, &node);
     let refusal = client.ask(restore(300_000)).await;
     assert!(refusal.starts_with("-ERR the payload has too many entries"), "{refusal}");

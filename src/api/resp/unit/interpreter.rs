@@ -66,7 +66,7 @@ pub(super) struct ScriptResult {
 
 /// Gives each lane of `node` an interpreter with the commands and the limits of `server`.
 pub(in crate::api::resp) fn host_scripts(server: &Arc<Server>, node: &Handle) {
-    let limit_us = LANE_US_MAX.min(server.settings.units.script_timeout_ms.saturating_mul(1_000));
+    let limit_us = LANE_US_MAX.min(server.options.script_timeout_ms.saturating_mul(1_000));
     for slot in node.interpreters() {
         let node = node.downgrade();
         slot.fill(lane_interpreter(server, move || node.upgrade(), limit_us));

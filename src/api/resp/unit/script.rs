@@ -442,7 +442,7 @@ impl Runner {
             reply.blocking_recv().ok()
         };
         let mut thread = runtime::Thread::spawn(move || (lua::run(&job, call), permit).0);
-        let mut time_limit = pin!(runtime::sleep(Duration::from_millis(server.settings.units.script_timeout_ms)));
+        let mut time_limit = pin!(runtime::sleep(Duration::from_millis(server.options.script_timeout_ms)));
         let mut progress = Progress::default();
         let result = loop {
             thread.keep_in_step(|| !calls.is_empty());

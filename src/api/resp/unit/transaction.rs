@@ -180,7 +180,7 @@ impl Transaction {
         let steps = self.plan_steps(exec, guarantees.clone(), session, server, backend)?;
         guarantees.session = steps.iter().rev().find_map(|step| step.guarantees.session.clone()).or(guarantees.session);
         let (mut exec, keys, order) = Exec::new(steps, watches, guarantees, exec.terms, backend).map_err(discarded)?;
-        if keys.len() > 1 && order != Order::Serial && !server.settings.units.multi_key_transactions {
+        if keys.len() > 1 && order != Order::Serial && !server.options.multi_key_transactions {
             return Err(SEVERAL_KEYS.into());
         }
         exec.left_namespace = (selected != session.client.namespace()).then_some(selected);
