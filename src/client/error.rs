@@ -3,7 +3,7 @@
 use thiserror::Error;
 
 use crate::data::consistency::Receipt;
-use crate::data::failure::{ErrorKind, Failure, Invalid};
+use crate::data::failure::{ErrorKind, Failure};
 use crate::data::id::OpId;
 use crate::data::op::{Outcome, RequestError, Response};
 use crate::wire::client::ServerFrame;

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use crate::host::blocking::{CHECK_INTERVAL, Call, HangDetector, end_process, hung};
+use crate::host::blocking::{CHECK_INTERVAL, HangDetector, end_process, hung};
 use crate::host::clock;
 use crate::host::gossip::{GossipInput, GossipSender};
 use crate::host::shared::LaneShared;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::probe::Probed;
 use super::{Check, Finding};
 use crate::admin::ClusterStatus;
-use crate::admin::layout::{ChangeError, ChangeProgress, DEFAULT_ZONE, Survey};
+use crate::admin::layout::{ChangeProgress, DEFAULT_ZONE, Survey};
 use crate::cli::faults::format;
 use crate::cli::render::{bytes, count, counted, duration};
 use crate::cli::status::{SerialObstacle, held_by};

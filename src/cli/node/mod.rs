@@ -31,8 +31,8 @@ use crate::net::tls::{TlsAcceptor, TlsError, TlsStream, hosts_of, resp_server_co
 use super::args::start::NodeArgs;
 use super::config::{environment, usage_error};
 use super::log::Log;
-use super::process::ReadyFile;
 use super::{CliError, print};
+use crate::devcluster::process::ReadyFile;
 use crate::net::task;
 use launcher::Service;
 use log_reload::SettingsSource;

@@ -13,7 +13,7 @@ use crate::client::{Client, ClientError, ErrorKind};
 use crate::data::hyperloglog::SketchOp;
 use crate::data::op::{Condition, DeadlineCondition, Op, RequestError, SetExpiry};
 use crate::data::sorted::{ScoreRule, SortedOp, parse_score};
-use crate::data::stream::{Head, StreamId, StreamOp};
+use crate::data::stream::{Head, StreamId};
 use crate::data::types::names_reserved_field;
 use crate::net::entropy;
 use crate::node::stream_copy::{GroupPart, Piece};
