@@ -1,7 +1,6 @@
 //! Builds a [`Client`] from the connection flags.
 //!
-//! Without `--connect`, a local cluster supplies the seeds. The command line decides that in `parse`, and every public
-//! function of `cli` that connects decides it with `discovered`. All other functions use their seeds as given.
+//! Without `--connect`, a local cluster supplies the seeds. `parse` decides that.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -10,7 +9,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 
 use super::CliError;
-use super::args::{ConnectArgs, DEFAULT_SEEDS, RequestArgs};
+use super::args::{ConnectArgs, DEFAULT_SEEDS};
 use crate::admin::certificates::admin_identity;
 pub use crate::admin::certificates::{AUTHORITY, identity};
 use crate::client::{Client, ClientOptions};
@@ -24,22 +23,12 @@ use crate::wire::codec::MESSAGE_BYTES_MAX;
 /// it does not know the nodes' actual setting.
 pub const FRAME_BYTES_MAX: usize = MESSAGE_BYTES_MAX;
 
-/// Connects with the connection and consistency flags of a key subcommand.
-pub async fn for_request(args: &RequestArgs) -> Result<Client, CliError> {
-    choosing(&discovered(&args.connect), args.consistency.choices()).await
-}
-
 /// Connects to the cluster; requests take the options that are not `chosen` from their keys' policies.
 pub(super) async fn choosing(args: &ConnectArgs, chosen: Choices) -> Result<Client, CliError> {
     Ok(Client::connect(options(args, identity(&args.tls_dir)?, Consistency::default())).await?.choosing(chosen))
 }
 
 /// Connects to the cluster; all requests use `consistency`, whatever levels their keys' policies set.
-pub async fn connect(args: &ConnectArgs, consistency: Consistency) -> Result<Client, CliError> {
-    to_seeds(&discovered(args), consistency).await
-}
-
-/// Like [`connect`], with the seeds as given.
 pub(super) async fn to_seeds(args: &ConnectArgs, consistency: Consistency) -> Result<Client, CliError> {
     Ok(Client::connect(options(args, identity(&args.tls_dir)?, consistency)).await?.with(consistency))
 }
@@ -81,19 +70,9 @@ fn with_default_seeds(command: Command, matches: &ArgMatches) -> Command {
 }
 
 /// Returns the default of `--connect`. If `tls_dir` belongs to a local cluster, it lists that cluster's members.
-pub(super) fn default_seeds(tls_dir: &Path) -> String {
+fn default_seeds(tls_dir: &Path) -> String {
     let local = tls_dir.parent().map(member_addresses).unwrap_or_default();
     if local.is_empty() { DEFAULT_SEEDS.to_owned() } else { local.join(",") }
-}
-
-/// Applies [`default_seeds`] to the arguments of a Rust caller. They do not record whether the flag was given, so the
-/// declared default counts as no flag.
-pub(super) fn discovered(args: &ConnectArgs) -> ConnectArgs {
-    let mut args = args.clone();
-    if args.connect.join(",") == DEFAULT_SEEDS {
-        args.connect = default_seeds(&args.tls_dir).split(',').map(str::to_owned).collect();
-    }
-    args
 }
 
 fn options(args: &ConnectArgs, identity: Identity, consistency: Consistency) -> ClientOptions {
@@ -110,11 +89,7 @@ fn options(args: &ConnectArgs, identity: Identity, consistency: Consistency) -> 
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
-
     use super::*;
-    use crate::cli::args::{Cli, Verb};
-    use crate::cli::{export, faults, import, keys, scrub, status};
     use crate::devcluster::{ClusterSpec, LocalCluster};
 
     #[test]
@@ -135,39 +110,6 @@ mod tests {
         for (line, default) in lines.map(|line| (line, local.addresses())).into_iter().chain([listed]) {
             assert_eq!(seeds(line), default, "{line}");
             assert_eq!(seeds(&format!("{line} --connect {DEFAULT_SEEDS}")).join(","), DEFAULT_SEEDS, "{line}");
-        }
-    }
-
-    #[tokio::test]
-    async fn every_public_function_finds_a_local_cluster() {
-        let (folder, silent) = (tempfile::tempdir().unwrap(), std::net::UdpSocket::bind("127.0.0.1:0").unwrap());
-        let address = silent.local_addr().unwrap();
-        let spec = ClusterSpec { nodes: Some(1), quic_port: Some(address.port()), ..ClusterSpec::default() };
-        let local = LocalCluster::open(&folder.path().join("data"), &spec, "tidewater".into()).unwrap();
-        let verb = |line: &str| {
-            let line = format!("tidewater {line} --timeout 50ms --tls-dir");
-            Cli::try_parse_from(line.split(' ').map(OsString::from).chain([local.tls_dir().into()])).unwrap().verb
-        };
-        let Verb::Keys(get) = verb("get k") else { unreachable!() };
-        let args = &get.request().connect;
-        assert_eq!(discovered(args).connect, local.addresses());
-        assert_eq!(discovered(&ConnectArgs { connect: vec!["a:1".into()], ..args.clone() }).connect, ["a:1"]);
-
-        let mut errors =
-            vec![for_request(get.request()).await.err(), connect(args, Consistency::default()).await.err()];
-        for line in ["status", "scrub", "faults show", "export", "import -", "get k"] {
-            errors.push(match verb(line) {
-                Verb::Status(args) => Box::pin(status::run(args)).await.err(),
-                Verb::Scrub(args) => Box::pin(scrub::run(args)).await.err(),
-                Verb::Faults(args) => Box::pin(faults::run(args)).await.err(),
-                Verb::Export(args) => Box::pin(export::run(args)).await.err(),
-                Verb::Import(args) => Box::pin(import::run(args)).await.err(),
-                Verb::Keys(verb) => Box::pin(keys::run(verb)).await.err(),
-                _ => unreachable!(),
-            });
-        }
-        for error in errors.into_iter().map(|error| error.expect("the node is silent").to_string()) {
-            assert!(error.contains(&address.to_string()), "{error}");
         }
     }
 }

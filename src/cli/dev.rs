@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use super::args::start::{DevArgs, Resize};
+use super::args::start::DevArgs;
 use super::{CliError, print, render};
 use crate::admin::progress::ShareProgress;
 use crate::devcluster::{
@@ -17,13 +17,8 @@ const WATCH_EVERY: Duration = Duration::from_millis(250);
 /// How long nodes get to shut down gracefully before they are killed.
 const STOP_GRACE: Duration = Duration::from_secs(10);
 
-pub async fn run(args: DevArgs) -> Result<ExitCode, CliError> {
-    run_with(args, Vec::new()).await
-}
-
-/// Like [`run`], with the values of `--set`.
-pub(super) async fn run_with(args: DevArgs, overrides: Vec<String>) -> Result<ExitCode, CliError> {
-    let (program, flags) = (own_program()?, NodeFlags { allow_faults: args.allow_faults, overrides });
+pub(super) async fn run(args: DevArgs) -> Result<ExitCode, CliError> {
+    let (program, flags) = (own_program()?, NodeFlags { allow_faults: args.allow_faults, overrides: args.overrides });
     if let Some(number) = args.restart {
         let pid =
             restart_with(&args.data, number, &program, &flags.with_stored(&args.data)?, args.ready_timeout).await?;
@@ -68,19 +63,18 @@ pub(super) async fn run_with(args: DevArgs, overrides: Vec<String>) -> Result<Ex
 }
 
 /// Adds a node to the running cluster or removes one, and returns when the cluster is stable.
-pub(super) async fn resize(args: DevArgs, resize: Resize, overrides: Vec<String>) -> Result<ExitCode, CliError> {
+pub(super) async fn resize(args: DevArgs) -> Result<ExitCode, CliError> {
     let mut resizer = Resizer::open(&args.data)?;
     let mut progress = ShareProgress::new("layout");
     let show = |permille, description| progress.show(permille, description);
-    let (done, resized) = match resize {
-        Resize::Add => {
-            let flags = NodeFlags { allow_faults: args.allow_faults, overrides }.with_stored(&args.data)?;
+    let (done, resized) = match args.remove_node {
+        None => {
+            let flags =
+                NodeFlags { allow_faults: args.allow_faults, overrides: args.overrides }.with_stored(&args.data)?;
             let (node, resized) = resizer.add_node(&own_program()?, &flags, args.ready_timeout, show).await?;
             (format!("{} has joined (Redis {}, QUIC {}, HTTP {})", node.name, node.resp, node.quic, node.http), resized)
         }
-        Resize::Remove(number) => {
-            (format!("n{number} has left and is stopped"), resizer.remove_node(number, show).await?)
-        }
+        Some(number) => (format!("n{number} has left and is stopped"), resizer.remove_node(number, show).await?),
     };
     drop(progress);
     let (nodes, owners) =

@@ -14,12 +14,7 @@ const MIXED: &str = "with values of several types, caused by writes on both side
                      was exported, and import restores all of them";
 
 /// Exports the cluster's keys. The exit code is 0 only if every scanned key was written.
-pub async fn run(args: ExportArgs) -> Result<ExitCode, CliError> {
-    run_in(ExportArgs { connect: connect::discovered(&args.connect), ..args }, None).await
-}
-
-/// Like [`run`], with the value of `--db`.
-pub(super) async fn run_in(args: ExportArgs, namespace: Option<Namespace>) -> Result<ExitCode, CliError> {
+pub(super) async fn run(args: ExportArgs, namespace: Option<Namespace>) -> Result<ExitCode, CliError> {
     check_output(&args)?;
     let client = connect::to_seeds(&args.connect, args.reads.consistency()).await?;
     write(client, args, namespace).await

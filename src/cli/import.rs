@@ -18,14 +18,8 @@ use crate::transfer::import::{self, ImportOptions, ImportReport};
 use crate::transfer::journal::{EarlierRuns, Ending, Journal};
 
 /// Imports the given paths. The exit code is 0 only if every unexpired item was acknowledged.
-pub async fn run(args: ImportArgs) -> Result<ExitCode, CliError> {
-    let args = ImportArgs { connect: connect::discovered(&args.connect), ..args };
-    run_as(args, ImportFormat::Auto, Namespace::default()).await
-}
-
-/// Like [`run`], with the values of `--format` and `--db`.
-pub(super) async fn run_as(args: ImportArgs, format: ImportFormat, namespace: Namespace) -> Result<ExitCode, CliError> {
-    let sources = classify(&args, format)?;
+pub(super) async fn run(args: ImportArgs, namespace: Namespace) -> Result<ExitCode, CliError> {
+    let sources = classify(&args, args.format)?;
     sources.iter().try_for_each(Source::verify)?;
     let total = count(&args, &sources);
     let chosen = args.consistency.choices();

@@ -4,7 +4,6 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Arg, ArgMatches, Command};
 use serde_json::json;
 
 use super::args::ImportArgs;
@@ -18,74 +17,27 @@ use crate::transfer::import::sources::JOURNAL_NAME;
 /// The environment variable for the Redis password, as in `redis-cli`. Unlike a URL, it is not in the process list.
 const PASSWORD_VARIABLE: &str = "REDISCLI_AUTH";
 
-/// Adds `--from`, `--from-cert` and `--from-key` to the definition of `tidewater import`.
-pub(super) fn add_flag(import: Command) -> Command {
-    let from = Arg::new("from")
-        .long("from")
-        .value_name("URL")
-        .conflicts_with_all(["paths", "prefix", "format"])
-        .help(
-            "Copy a running Redis or Redis Cluster: redis://[USER:PASSWORD@]HOST[:PORT][/DB], or rediss:// for TLS; \
-             REDISCLI_AUTH can hold the password",
-        )
-        .help_heading(None::<&str>);
-    let file = |name: &'static str, partner: &'static str, help: &'static str| {
-        Arg::new(name)
-            .long(name)
-            .value_name("FILE")
-            .value_parser(clap::value_parser!(PathBuf))
-            .requires("from")
-            .requires(partner)
-            .conflicts_with("paths")
-            .help(help)
-            .help_heading(None::<&str>)
-    };
-    let certificate = file("from-cert", "from-key", "Client certificate (PEM) to present to a rediss:// source");
-    let key = file("from-key", "from-cert", "Private key (PEM) of --from-cert");
-    import
-        .args([from, certificate, key])
-        .mut_arg("paths", |paths| paths.required(false).required_unless_present("from"))
-}
-
-/// The value of `--from`, with the files that `--from-cert` and `--from-key` name.
-pub(super) struct SourceUrl<'a> {
-    text: &'a String,
-    certificate_and_key: Option<(&'a PathBuf, &'a PathBuf)>,
-}
-
-impl SourceUrl<'_> {
-    fn load(&self) -> Result<RedisUrl, CliError> {
-        // The password is sent unchanged, as by `redis-cli`, because only the source knows whether a line end belongs to it.
-        let password = std::env::var(PASSWORD_VARIABLE).ok();
-        if let Some(why) = password.as_deref().and_then(suspicion) {
-            eprintln!("warning: {PASSWORD_VARIABLE} {why}");
-        }
-        let url = RedisUrl::parse(self.text, password.as_deref())?;
-        let Some((certificate, key)) = self.certificate_and_key else { return Ok(url) };
-        let (certificate, key) = read_strict_pem(certificate, key).map_err(|error| match &error {
-            TlsError::Unreadable { source, .. } if source.kind() != ErrorKind::InvalidData => {
-                CliError::failed(error.to_string())
-            }
-            _ => CliError::usage(format!("--from-cert and --from-key need PEM files: {error}")),
-        })?;
-        url.with_certificate(certificate.into_bytes(), key.expose().as_bytes().to_vec())
+/// Returns the Redis at the URL `text`, with the files that `--from-cert` and `--from-key` name.
+fn source_of(text: &str, args: &ImportArgs) -> Result<RedisUrl, CliError> {
+    // The password is sent unchanged, as by `redis-cli`, because only the source knows whether a line end belongs to it.
+    let password = std::env::var(PASSWORD_VARIABLE).ok();
+    if let Some(why) = password.as_deref().and_then(suspicion) {
+        eprintln!("warning: {PASSWORD_VARIABLE} {why}");
     }
-}
-
-/// Returns the Redis that a parsed command line names, if it has `--from`.
-pub(super) fn url_of(matches: &ArgMatches) -> Option<SourceUrl<'_>> {
-    let import = matches.subcommand_matches("import")?;
-    let file = |name: &str| import.get_one::<PathBuf>(name);
-    Some(SourceUrl { text: import.get_one("from")?, certificate_and_key: file("from-cert").zip(file("from-key")) })
+    let url = RedisUrl::parse(text, password.as_deref())?;
+    let Some((certificate, key)) = args.from_cert.as_ref().zip(args.from_key.as_ref()) else { return Ok(url) };
+    let (certificate, key) = read_strict_pem(certificate, key).map_err(|error| match &error {
+        TlsError::Unreadable { source, .. } if source.kind() != ErrorKind::InvalidData => {
+            CliError::failed(error.to_string())
+        }
+        _ => CliError::usage(format!("--from-cert and --from-key need PEM files: {error}")),
+    })?;
+    url.with_certificate(certificate.into_bytes(), key.expose().as_bytes().to_vec())
 }
 
 /// Copies the Redis at `url`, into `namespace` if that is given. The exit code is 0 only if no key was rejected.
-pub(super) async fn run(
-    args: ImportArgs,
-    url: SourceUrl<'_>,
-    namespace: Option<Namespace>,
-) -> Result<ExitCode, CliError> {
-    let source = url.load()?;
+pub(super) async fn run(args: ImportArgs, url: &str, namespace: Option<Namespace>) -> Result<ExitCode, CliError> {
+    let source = source_of(url, &args)?;
     if namespace.is_some() && !source.names_a_database() {
         return Err(CliError::usage("with --db, --from must name one database, as in redis://HOST:PORT/0"));
     }

@@ -29,21 +29,10 @@ use crate::data::op::{Condition, Op, Reply, SetExpiry};
 ///
 /// # Errors
 /// Fails if the arguments are invalid, the cluster is unreachable or the request is rejected.
-pub async fn run(verb: KeysVerb) -> Result<ExitCode, CliError> {
-    let request = RequestArgs { connect: connect::discovered(&verb.request().connect), ..verb.request().clone() };
-    run_in(&verb, &request, Namespace::default(), TermsArgs::default()).await
-}
-
-/// Like [`run`], with the flags that [`KeysVerb`] has no field for. It connects with `request`.
-pub(super) async fn run_in(
-    verb: &KeysVerb,
-    request: &RequestArgs,
-    namespace: Namespace,
-    terms: TermsArgs,
-) -> Result<ExitCode, CliError> {
+pub(super) async fn run(verb: &KeysVerb, namespace: Namespace, terms: TermsArgs) -> Result<ExitCode, CliError> {
     check(verb)?;
     terms.check(verb.is_write())?;
-    let client = connect_for(request, verb.change_id()).await?.in_namespace(namespace);
+    let client = connect_for(verb.request(), verb.change_id()).await?.in_namespace(namespace);
     let client = terms.apply(client);
     let done = match verb {
         KeysVerb::Where(args) => whereabouts(&client, args).await,

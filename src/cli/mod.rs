@@ -10,56 +10,50 @@
 #[macro_use]
 mod messages;
 
-pub mod args;
+mod args;
 mod backup;
-pub mod bench;
+mod bench;
 mod changes;
-pub mod completions;
+mod completions;
 pub mod config;
 pub mod connect;
-pub mod demo;
-pub mod dev;
+mod demo;
+mod dev;
 mod doctor;
-pub mod explain;
-pub mod export;
-pub mod faults;
+mod explain;
+mod export;
+mod faults;
 pub mod import;
 mod import_redis;
 mod key_list;
-pub mod keys;
+mod keys;
 mod layout;
 mod lists;
-pub mod log;
+mod log;
 mod man_pages;
-pub mod node;
+mod node;
 mod policy;
 pub mod render;
-pub mod scrub;
-pub mod sim;
+mod scrub;
+mod sim;
 mod sorted_sets;
-pub mod status;
+mod status;
 mod terms;
-pub mod tls;
+mod tls;
 mod users;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{ArgMatches, FromArgMatches, Subcommand};
+use clap::{ArgMatches, FromArgMatches};
 use futures_util::future::LocalBoxFuture;
 use serde_json::Value;
 use tokio::runtime::{self, Runtime};
 
 pub use crate::admin::{CliError, EXIT_ABSENT, EXIT_DONE, EXIT_FAILED, EXIT_UNKNOWN, EXIT_USAGE};
-use args::backup::{BackupExport, BackupVerb, DevRestore};
-use args::faults::LimitVerb;
-use args::layout::ClusterVerb;
-use args::lists::ListVerb;
-use args::sorted_sets::SortedVerb;
-use args::start::{Resize, dev_overrides};
 use args::terms::TermsArgs;
-use args::{Cli, ImportFormat, Output, Verb};
+use args::{Cli, Output, Verb};
 
 /// How long to wait for blocking threads after a subcommand returns. The wait is bounded because a thread blocked on an
 /// idle standard input cannot be woken.
@@ -85,33 +79,9 @@ fn exit_code(is_success: bool) -> ExitCode {
 /// Parses the command line, runs the subcommand, prints any error and returns the exit code.
 pub fn main() -> ExitCode {
     let matches = connect::parse(args::command(), std::env::args_os().collect());
-    let database = || args::database::of(&matches).unwrap_or_default();
-    let result = match matches.subcommand() {
-        Some((name, _)) if ClusterVerb::has_subcommand(name) => wait(layout::run(parsed(&matches))),
-        Some((name, _)) if BackupVerb::has_subcommand(name) => wait(backup::run(parsed(&matches))),
-        Some((name, _)) if SortedVerb::has_subcommand(name) => {
-            wait(sorted_sets::run(parsed(&matches), database(), TermsArgs::of(&matches)))
-        }
-        Some((name, _)) if ListVerb::has_subcommand(name) => {
-            wait(lists::run(parsed(&matches), database(), TermsArgs::of(&matches)))
-        }
-        Some(("status", args)) => {
-            let except: Vec<String> = args.get_many::<String>("except").into_iter().flatten().cloned().collect();
-            wait(status::run_as_given(parsed(args), args.get_one("wait").copied(), &except))
-        }
-        Some(("faults", args)) if args.subcommand_name().is_some_and(LimitVerb::has_subcommand) => {
-            wait(faults::run_limit(parsed(args)))
-        }
-        Some(("keys", args)) => wait(key_list::run(parsed(args), database())),
-        Some(("changes", args)) => wait(changes::run(parsed(args), database())),
-        Some(("user", args)) => wait(users::run(parsed(args))),
-        Some(("policy", args)) => wait(policy::run(parsed(args))),
-        Some(("doctor", args)) => wait(doctor::run(parsed(args))),
-        Some(("sim", args)) => wait(sim::run_plans(parsed(args), sim::Plans::chosen_in(args))),
-        Some(("man-pages", args)) => man_pages::run(parsed(args)),
-        _ => run(parsed::<Cli>(&matches).verb, &matches),
-    };
-    match result {
+    let cli =
+        Cli::from_arg_matches(&matches).unwrap_or_else(|error| messages::exit_with(error.format(&mut args::command())));
+    match run(cli.verb, &matches) {
         Ok(code) => code,
         // The reader closed the pipe: exit silently, but with a failure code because the output is incomplete.
         Err(CliError::Io { error, .. }) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::from(EXIT_FAILED),
@@ -120,11 +90,6 @@ pub fn main() -> ExitCode {
             ExitCode::from(error.exit_code())
         }
     }
-}
-
-/// Converts a parsed command line, or exits with a usage error.
-fn parsed<T: FromArgMatches>(matches: &ArgMatches) -> T {
-    T::from_arg_matches(matches).unwrap_or_else(|error| messages::exit_with(error.format(&mut args::command())))
 }
 
 /// Builds a Tokio runtime with `threads` workers (0 means one per CPU). One thread uses the current-thread scheduler,
@@ -160,35 +125,39 @@ fn block_on<T>(
     result
 }
 
+/// Runs a subcommand. `matches` holds the flags that many subcommands share.
 fn run(verb: Verb, matches: &ArgMatches) -> Result<ExitCode, CliError> {
+    let (given_database, terms) = (|| args::database::of(matches), || TermsArgs::of(matches));
+    let database = || given_database().unwrap_or_default();
     match verb {
-        Verb::Completions(args) => completions::run(args),
-        Verb::Dev(args) => match Resize::of(matches) {
-            Some(resize) => wait(dev::resize(args, resize, dev_overrides(matches))),
-            None => match DevRestore::of(matches) {
-                Some(restore) => wait(backup::dev(args, restore, dev_overrides(matches))),
-                None => wait(dev::run_with(args, dev_overrides(matches))),
-            },
-        },
+        Verb::Dev(args) if args.add_node || args.remove_node.is_some() => wait(dev::resize(args)),
+        Verb::Dev(args) if args.restore.from.is_some() => wait(backup::dev(args)),
+        Verb::Dev(args) => wait(dev::run(args)),
         Verb::Node(args) => node::run(args),
-        Verb::Tls(args) => tls::run_as(args, args::tls::issues_admin(matches), args::tls::issued_user(matches)),
-        Verb::Keys(verb) => {
-            let namespace = args::database::of(matches).unwrap_or_default();
-            wait(keys::run_in(&verb, verb.request(), namespace, TermsArgs::of(matches)))
-        }
         Verb::Status(args) => wait(status::run(args)),
-        Verb::Scrub(args) => wait(scrub::run_as_given(args)),
-        Verb::Faults(args) => wait(faults::run_at(&args, args.verb.connect())),
-        Verb::Import(args) => match (import_redis::url_of(matches), args::database::of(matches)) {
-            (Some(url), namespace) => wait(import_redis::run(args, url, namespace)),
-            (None, namespace) => wait(import::run_as(args, ImportFormat::of(matches), namespace.unwrap_or_default())),
+        Verb::Doctor(args) => wait(doctor::run(args)),
+        Verb::Scrub(args) => wait(scrub::run(args)),
+        Verb::Cluster(verb) => wait(layout::run(verb)),
+        Verb::Backup(verb) => wait(backup::run(verb)),
+        Verb::Policy(action) => wait(policy::run(action)),
+        Verb::User(action) => wait(users::run(action)),
+        Verb::Tls(args) => tls::run(args),
+        Verb::Keys(verb) => wait(keys::run(&verb, database(), terms())),
+        Verb::Sorted(verb) => wait(sorted_sets::run(verb, database(), terms())),
+        Verb::Lists(verb) => wait(lists::run(verb, database(), terms())),
+        Verb::KeyList(args) => wait(key_list::run(args, database())),
+        Verb::Changes(args) => wait(changes::run(args, database())),
+        Verb::Import(args) => match args.from.clone() {
+            Some(url) => wait(import_redis::run(args, &url, given_database())),
+            None => wait(import::run(args, database())),
         },
-        Verb::Export(args) => match BackupExport::of(matches) {
-            Some(source) => wait(backup::run_export(args, source, args::database::of(matches))),
-            None => wait(export::run_in(args, args::database::of(matches))),
-        },
+        Verb::Export(args) if args.backup.id.is_some() => wait(backup::run_export(args, given_database())),
+        Verb::Export(args) => wait(export::run(args, given_database())),
+        Verb::Faults(args) => wait(faults::run(args)),
         Verb::Demo(args) => wait(demo::run(args)),
         Verb::Sim(args) => wait(sim::run(args)),
         Verb::Bench(args) => bench::run(args),
+        Verb::Completions(args) => completions::run(args),
+        Verb::ManPages(args) => man_pages::run(args),
     }
 }

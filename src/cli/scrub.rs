@@ -19,12 +19,7 @@ use crate::wire::status::NodeStatus;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-pub async fn run(args: ScrubArgs) -> Result<ExitCode, CliError> {
-    run_as_given(ScrubArgs { connect: connect::discovered(&args.connect), ..args }).await
-}
-
-/// Like [`run`], with the seeds as given.
-pub(super) async fn run_as_given(args: ScrubArgs) -> Result<ExitCode, CliError> {
+pub(super) async fn run(args: ScrubArgs) -> Result<ExitCode, CliError> {
     let client = connect::to_seeds(&args.connect, Consistency::default()).await?;
     let (began, until) = (entropy::instant(), entropy::instant() + args.wait);
     let (layout, _) = client.layout();

@@ -4,12 +4,10 @@
 
 use std::collections::VecDeque;
 use std::fmt::Write;
-use std::ops::Deref;
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use clap::ArgMatches;
 use serde_json::{Value, json};
 
 use super::args::Output;
@@ -35,7 +33,7 @@ const LISTED_MAX: usize = 12;
 
 /// The source of the seeds' plans.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Plans {
+enum Plans {
     OfAim,
     Swarm,
     /// The swarm plan on this many nodes.
@@ -43,35 +41,19 @@ pub(super) enum Plans {
     Redis,
 }
 
-impl Plans {
-    pub(super) fn chosen_in(args: &ArgMatches) -> Self {
-        match args.get_one::<u16>("nodes") {
-            Some(nodes) => Self::SwarmOf(*nodes),
-            None if args.get_flag("redis") => Self::Redis,
-            None if args.get_flag("swarm") => Self::Swarm,
-            None => Self::OfAim,
+impl SimArgs {
+    fn plans(&self) -> Plans {
+        match self.nodes {
+            Some(nodes) => Plans::SwarmOf(nodes),
+            None if self.redis => Plans::Redis,
+            None if self.swarm => Plans::Swarm,
+            None => Plans::OfAim,
         }
     }
-}
 
-/// The released arguments, with those that they have no field for.
-struct Run {
-    args: SimArgs,
-    plans: Plans,
-}
-
-impl Deref for Run {
-    type Target = SimArgs;
-
-    fn deref(&self) -> &SimArgs {
-        &self.args
-    }
-}
-
-impl Run {
     fn scenario(&self, seed: u64) -> Scenario {
         let hurt_us = options(self, Lines::None).hurt_us;
-        match self.plans {
+        match self.plans() {
             Plans::OfAim => Scenario::of_aim(seed, Plan::draw(&Random::new(seed), hurt_us, self.aim), self.aim),
             Plans::Swarm => swarm::draw(seed, hurt_us),
             Plans::SwarmOf(nodes) => swarm::draw_for_nodes(seed, hurt_us, nodes.into()),
@@ -80,19 +62,14 @@ impl Run {
     }
 }
 
-pub async fn run(args: SimArgs) -> Result<ExitCode, CliError> {
-    run_plans(args, Plans::OfAim).await
-}
-
-pub(super) async fn run_plans(args: SimArgs, plans: Plans) -> Result<ExitCode, CliError> {
-    let args = Run { args, plans };
+pub(super) async fn run(args: SimArgs) -> Result<ExitCode, CliError> {
     // The simulation is CPU-bound for minutes, so it must not run on the async worker threads.
     tokio::task::spawn_blocking(move || simulate(&args))
         .await
         .map_err(|error| CliError::failed(format!("the simulation ended early: {error}")))?
 }
 
-fn simulate(args: &Run) -> Result<ExitCode, CliError> {
+fn simulate(args: &SimArgs) -> Result<ExitCode, CliError> {
     match (args.seed, args.shrink) {
         (Some(seed), true) => smaller(args, seed),
         (Some(seed), false) => one(args, seed),
@@ -100,7 +77,7 @@ fn simulate(args: &Run) -> Result<ExitCode, CliError> {
     }
 }
 
-fn options(args: &Run, lines: Lines) -> SimOptions {
+fn options(args: &SimArgs, lines: Lines) -> SimOptions {
     SimOptions {
         hurt_us: u64::try_from(args.hurt.as_micros()).unwrap_or(u64::MAX),
         lines,
@@ -112,7 +89,7 @@ fn options(args: &Run, lines: Lines) -> SimOptions {
 
 // --- one seed
 
-fn one(args: &Run, seed: u64) -> Result<ExitCode, CliError> {
+fn one(args: &SimArgs, seed: u64) -> Result<ExitCode, CliError> {
     let lines = if args.trace { Lines::All } else { Lines::None };
     let verdict = args.scenario(seed).run(seed, &options(args, lines));
     match args.output {
@@ -143,10 +120,10 @@ fn one(args: &Run, seed: u64) -> Result<ExitCode, CliError> {
 }
 
 /// The shell command that replays `seed` with the current options, followed by the flags in `more`.
-fn command(args: &Run, seed: u64, more: &str) -> String {
+fn command(args: &SimArgs, seed: u64, more: &str) -> String {
     let hurt = if args.hurt == SimArgs::HURT { String::new() } else { format!(" --hurt {}ms", args.hurt.as_millis()) };
     let plant = args.plant.map(|planted| format!(" --plant {}", planted.name())).unwrap_or_default();
-    let aim = match args.plans {
+    let aim = match args.plans() {
         Plans::Swarm => " --swarm".into(),
         Plans::SwarmOf(nodes) => format!(" --nodes {nodes}"),
         Plans::Redis => " --redis".into(),
@@ -187,7 +164,7 @@ fn seconds(us: u64) -> String {
 
 // --- shrinking
 
-fn smaller(args: &Run, seed: u64) -> Result<ExitCode, CliError> {
+fn smaller(args: &SimArgs, seed: u64) -> Result<ExitCode, CliError> {
     let options = options(args, Lines::All);
     let scenario = args.scenario(seed);
     let whole = scenario.plan.clone();
@@ -239,7 +216,7 @@ fn size(plan: &Plan) -> String {
 
 // --- a range of seeds
 
-fn range(args: &Run) -> Result<ExitCode, CliError> {
+fn range(args: &SimArgs) -> Result<ExitCode, CliError> {
     let seeds = args.seeds.clone();
     let count = seeds.end - seeds.start;
     let jobs = match args.jobs {
@@ -276,7 +253,7 @@ fn range(args: &Run) -> Result<ExitCode, CliError> {
     let (summary, meetings) = results.into_inner().expect("no panic is possible under the lock");
     let took = entropy::instant() - begun;
     let mut unmet = unmet(args, &summary);
-    if args.plans == Plans::Swarm && summary.seeds >= SEEDS_THAT_MEET_ALL {
+    if args.plans() == Plans::Swarm && summary.seeds >= SEEDS_THAT_MEET_ALL {
         let pairs = meetings.never_met().into_iter();
         unmet.extend(pairs.map(|(one, other)| (format!("{one} with {other}"), "this pair of features")));
     }
@@ -289,15 +266,15 @@ type Unmet = (String, &'static str);
 
 /// The faults and rare code paths that the run should have covered but did not. A run focused with `--aim` is not
 /// expected to cover them all.
-fn unmet(args: &Run, summary: &Summary) -> Vec<Unmet> {
-    if args.aim == Aim::Usual && matches!(args.plans, Plans::OfAim | Plans::Swarm) {
+fn unmet(args: &SimArgs, summary: &Summary) -> Vec<Unmet> {
+    if args.aim == Aim::Usual && matches!(args.plans(), Plans::OfAim | Plans::Swarm) {
         summary.unmet()
     } else {
         Vec::new()
     }
 }
 
-fn summary_text(args: &Run, summary: &Summary, unmet: &[Unmet], took: Duration) -> String {
+fn summary_text(args: &SimArgs, summary: &Summary, unmet: &[Unmet], took: Duration) -> String {
     let mut out = String::new();
     let simulated_s = summary.simulated_us / 1_000_000;
     let _ = writeln!(

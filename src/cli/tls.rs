@@ -22,15 +22,10 @@ use super::args::Output;
 use super::args::tls::{TlsArgs, TlsInitArgs, TlsIssueArgs, TlsRole, TlsShowArgs, TlsVerb};
 use super::{CliError, exit_code, print};
 
-pub fn run(args: TlsArgs) -> Result<ExitCode, CliError> {
-    run_as(args, false, None)
-}
-
-/// Runs the subcommand. If `is_admin` is true, `issue` makes an admin certificate. `user` is the value of `--user`.
-pub(super) fn run_as(args: TlsArgs, is_admin: bool, user: Option<String>) -> Result<ExitCode, CliError> {
+pub(super) fn run(args: TlsArgs) -> Result<ExitCode, CliError> {
     match args.verb {
         TlsVerb::Init(args) => init(&args),
-        TlsVerb::Issue(args) => issue(&args, is_admin, user),
+        TlsVerb::Issue(args) => issue(&args),
         TlsVerb::Show(args) => show(&args),
     }
 }
@@ -48,12 +43,13 @@ fn init(args: &TlsInitArgs) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn issue(args: &TlsIssueArgs, is_admin: bool, user: Option<String>) -> Result<ExitCode, CliError> {
+fn issue(args: &TlsIssueArgs) -> Result<ExitCode, CliError> {
     let authority = open_authority(&args.dir)?;
     let folder = args.out.as_ref().unwrap_or(&args.dir);
     let hosts = hosts(args, folder)?;
     let subject = CertSubject { name: &args.name, role: args.role.into(), hosts: &hosts, days: args.days };
-    let user = if user.is_some() { user } else { renewed_user(args, folder)? };
+    let is_admin = args.role == TlsRole::Admin;
+    let user = if args.user.is_some() { args.user.clone() } else { renewed_user(args, folder)? };
     if let Some(user) = &user {
         issue_user_certificate(&authority, folder, subject, user, is_admin, args.force)?;
     } else if is_admin {
@@ -104,7 +100,7 @@ fn hosts(args: &TlsIssueArgs, out: &Path) -> Result<Vec<String>, CliError> {
 /// Without a user, the new certificate would have all rights.
 fn renewed_user(args: &TlsIssueArgs, out: &Path) -> Result<Option<String>, CliError> {
     let replaced = out.join(format!("{}.crt", args.name));
-    if !args.force || args.role != TlsRole::Client || !replaced.exists() {
+    if !args.force || args.role == TlsRole::Node || !replaced.exists() {
         return Ok(None);
     }
     user_in(&replaced).map_err(|error| {
@@ -194,7 +190,7 @@ impl From<TlsRole> for Role {
     fn from(role: TlsRole) -> Self {
         match role {
             TlsRole::Node => Role::Node,
-            TlsRole::Client => Role::Client,
+            TlsRole::Client | TlsRole::Admin => Role::Client,
         }
     }
 }
@@ -254,6 +250,7 @@ mod tests {
             out: None,
             days: 30,
             force: true,
+            user: None,
         };
         assert_eq!(hosts(&renewal(&[]), out).expect("nothing is replaced"), named(&[]));
         let first = named(&["n1.example.net", "*.example.net", "10.0.0.1", "2001:db8::1"]);

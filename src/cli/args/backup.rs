@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::{Arg, ArgAction, ArgMatches, Args, Command, Subcommand};
+use clap::{Args, Subcommand};
 
 use super::{ConnectArgs, duration};
 use crate::host::backup::TargetUrl;
@@ -153,94 +153,44 @@ pub(in crate::cli) struct RestoreArgs {
     pub quiet: bool,
 }
 
-/// The values of `dev --restore` and the flags that go with it.
-#[derive(Clone, Debug)]
+// `dev --restore` and the flags that go with it. A doc comment would replace the help text of `dev`.
+#[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct DevRestore {
-    pub from: TargetUrl,
-    pub backup: Option<String>,
-    pub from_replicas: bool,
-    pub key_file: Option<PathBuf>,
-}
-
-impl DevRestore {
-    pub(super) fn add_flags(dev: Command) -> Command {
-        let restore = Arg::new("restore")
-            .long("restore")
-            .value_name("TARGET")
-            .value_parser(target)
-            .conflicts_with_all(["nodes", "replicas", "zones", "restart", "add_node", "remove_node"])
-            .help("Create the cluster in a new --data directory from a backup directory or s3://BUCKET/PREFIX");
-        let backup = Arg::new("backup")
-            .long("backup")
-            .value_name("ID")
-            .requires("restore")
-            .help("The backup for --restore [default: the latest]");
-        let from_replicas =
-            Arg::new("from_replicas").long("from-replicas").action(ArgAction::SetTrue).requires("restore");
-        let key = Arg::new("key_file")
-            .long("key-file")
-            .value_name("FILE")
-            .value_parser(key_file)
-            .requires("restore")
-            .help("Decrypt the backup of --restore with the age keys in this file");
-        dev.arg(restore).arg(backup).arg(key).arg(from_replicas.help(FROM_REPLICAS_HELP))
-    }
-
-    /// Extracts the flags from a parsed command line.
-    pub(in crate::cli) fn of(matches: &ArgMatches) -> Option<Self> {
-        let dev = matches.subcommand_matches("dev")?;
-        Some(Self {
-            from: dev.get_one::<TargetUrl>("restore")?.clone(),
-            backup: dev.get_one("backup").cloned(),
-            from_replicas: dev.get_flag("from_replicas"),
-            key_file: dev.get_one("key_file").cloned(),
-        })
-    }
-}
-
-/// The values of `export --backup` and the flags that go with it.
-#[derive(Clone, Debug)]
-pub(in crate::cli) struct BackupExport {
-    pub id: String,
+    /// Create the cluster in a new --data directory from a backup directory or s3://BUCKET/PREFIX
+    #[arg(id = "restore", long = "restore", value_name = "TARGET", value_parser = target)]
+    #[arg(conflicts_with_all = ["nodes", "replicas", "zones", "restart", "add_node", "remove_node"])]
     pub from: Option<TargetUrl>,
-    pub config: Option<PathBuf>,
+    /// The backup for --restore [default: the latest]
+    #[arg(long, value_name = "ID", requires = "restore")]
+    pub backup: Option<String>,
+    /// Decrypt the backup of --restore with the age keys in this file
+    #[arg(long, value_name = "FILE", value_parser = key_file, requires = "restore")]
     pub key_file: Option<PathBuf>,
-    pub scratch: Option<PathBuf>,
-    pub wait: Duration,
+    #[arg(long, requires = "restore", help = FROM_REPLICAS_HELP)]
+    pub from_replicas: bool,
 }
 
-impl BackupExport {
-    pub(super) fn add_flags(export: Command) -> Command {
-        let flag = |name: &'static str, value: &'static str, help: &'static str| {
-            Arg::new(name).long(name).value_name(value).help(help).help_heading("Backup")
-        };
-        let path = || clap::value_parser!(PathBuf);
-        let further = [
-            flag("from", "TARGET", "Read the backup from this directory or s3://BUCKET/PREFIX").value_parser(target),
-            flag("config", "FILE", "Use the [backup] settings of this node.toml").value_parser(path()),
-            flag("key-file", "FILE", KEY_FILE_HELP).value_parser(key_file),
-            flag("scratch", "DIR", "Directory for the scratch cluster [default: the system's]").value_parser(path()),
-            flag("wait", "TIME", "How long the scratch cluster may take to start, and again to get in sync")
-                .default_value("30m")
-                .value_parser(duration),
-        ];
-        export
-            .arg(flag("backup", "ID", "Export from this backup, through a scratch cluster on this machine"))
-            .args(further.map(|flag| flag.requires("backup")))
-    }
-
-    /// Extracts the flags from a parsed command line.
-    pub(in crate::cli) fn of(matches: &ArgMatches) -> Option<Self> {
-        let export = matches.subcommand_matches("export")?;
-        Some(Self {
-            id: export.get_one::<String>("backup")?.clone(),
-            from: export.get_one("from").cloned(),
-            config: export.get_one("config").cloned(),
-            key_file: export.get_one("key-file").cloned(),
-            scratch: export.get_one("scratch").cloned(),
-            wait: *export.get_one::<Duration>("wait")?,
-        })
-    }
+// `export --backup` and the flags that go with it. A doc comment would replace the help text of `export`.
+#[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Backup")]
+pub(in crate::cli) struct BackupExport {
+    /// Export from this backup, through a scratch cluster on this machine
+    #[arg(id = "backup", long = "backup", value_name = "ID")]
+    pub id: Option<String>,
+    /// Read the backup from this directory or s3://BUCKET/PREFIX
+    #[arg(long, value_name = "TARGET", value_parser = target, requires = "backup")]
+    pub from: Option<TargetUrl>,
+    /// Use the [backup] settings of this node.toml
+    #[arg(long, value_name = "FILE", requires = "backup")]
+    pub config: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", value_parser = key_file, requires = "backup", help = KEY_FILE_HELP)]
+    pub key_file: Option<PathBuf>,
+    /// Directory for the scratch cluster [default: the system's]
+    #[arg(long, value_name = "DIR", requires = "backup")]
+    pub scratch: Option<PathBuf>,
+    /// How long the scratch cluster may take to start, and again to get in sync
+    #[arg(long, value_name = "TIME", default_value = "30m", value_parser = duration, requires = "backup")]
+    pub wait: Duration,
 }
 
 fn key_file(text: &str) -> Result<PathBuf, &'static str> {

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use clap::{Args, Command};
+use clap::Args;
 
 use super::{ConnectArgs, bytes};
 
-const HELP: &str = "\
+pub(super) const HELP: &str = "\
 Examples:
   tidewater changes --prefix user:
   tidewater changes --all --once --cursor-file feed.cursor
@@ -37,11 +37,4 @@ pub(in crate::cli) struct ChangesArgs {
     pub shards: u16,
     #[command(flatten)]
     pub connect: ConnectArgs,
-}
-
-pub(super) fn command() -> Command {
-    ChangesArgs::augment_args(Command::new("changes"))
-        .about("Follow the keys that change")
-        .long_about(None)
-        .after_help(HELP)
 }

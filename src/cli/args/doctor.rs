@@ -1,10 +1,10 @@
 //! Arguments of `tidewater doctor`.
 
-use clap::{Args, Command};
+use clap::Args;
 
 use super::ConnectArgs;
 
-const HELP: &str = "\
+pub(super) const HELP: &str = "\
 The checks cover each node's ports as seen from this machine, the links between all nodes, clocks,
 certificates, disks and their encryption, UDP buffers, versions, replication, layout changes, policies,
 risky settings and refused Redis commands. Unless --read-only is given, a key that starts with
@@ -20,7 +20,7 @@ Exit codes:
   1  a check failed, or the user may not read the nodes' status
   2  invalid arguments or certificates; nothing was checked";
 
-// `tidewater doctor`. A doc comment would replace the help text below.
+/// `tidewater doctor`
 #[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct DoctorArgs {
     /// Only read through each node, and write nothing
@@ -28,12 +28,4 @@ pub(in crate::cli) struct DoctorArgs {
     pub read_only: bool,
     #[command(flatten)]
     pub connect: ConnectArgs,
-}
-
-pub(super) fn command() -> Command {
-    DoctorArgs::augment_args(Command::new("doctor"))
-        .about("Check a cluster and say what to do about each finding")
-        .long_about(None)
-        .after_help(HELP)
-        .display_order(2)
 }

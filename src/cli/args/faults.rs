@@ -61,6 +61,10 @@ pub enum FaultsVerb {
     Heal(HealArgs),
     /// Show the active faults and the packets they have affected
     Show(ShowArgs),
+    /// Limit the rate of the links between two groups of nodes
+    Bandwidth(BandwidthArgs),
+    /// Delay the reads that miss the store's cache, and commits and syncs
+    SlowDisk(SlowDiskArgs),
 }
 
 impl FaultsVerb {
@@ -75,22 +79,6 @@ impl FaultsVerb {
             Self::Clock(args) => &args.nodes.connect,
             Self::Heal(args) => &args.connect,
             Self::Show(args) => &args.connect,
-        }
-    }
-}
-
-// The subcommands that the released `FaultsVerb` cannot gain. A doc comment would replace the help text of `faults`.
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum LimitVerb {
-    /// Limit the rate of the links between two groups of nodes
-    Bandwidth(BandwidthArgs),
-    /// Delay the reads that miss the store's cache, and commits and syncs
-    SlowDisk(SlowDiskArgs),
-}
-
-impl LimitVerb {
-    pub(crate) fn connect(&self) -> &ConnectArgs {
-        match self {
             Self::Bandwidth(args) => &args.sides.connect,
             Self::SlowDisk(args) => &args.nodes.connect,
         }
@@ -98,7 +86,7 @@ impl LimitVerb {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(crate) struct BandwidthArgs {
+pub struct BandwidthArgs {
     /// First group: comma-separated node names or IDs
     #[arg(value_name = "NODES", value_parser = nodes)]
     pub left: Nodes,
@@ -114,7 +102,7 @@ pub(crate) struct BandwidthArgs {
 
 #[derive(Args, Clone, Debug)]
 #[command(group(ArgGroup::new("delays").args(["read", "write"]).required(true).multiple(true)))]
-pub(crate) struct SlowDiskArgs {
+pub struct SlowDiskArgs {
     /// Delay of each block or large value that is read from the disk, up to 1s [default: 0]
     #[arg(long, value_name = "TIME", value_parser = disk_delay)]
     pub read: Option<Duration>,

@@ -1,13 +1,13 @@
 //! Arguments of `tidewater keys`.
 
 use bytes::Bytes;
+use clap::Args;
 use clap::builder::PossibleValuesParser;
-use clap::{Args, Command};
 
 use super::{ConnectArgs, ReadArgs, bytes};
 use crate::data::types::Type;
 
-const HELP: &str = "\
+pub(super) const HELP: &str = "\
 Examples:
   tidewater keys
   tidewater keys 'user:*' --type hash --limit 20
@@ -35,12 +35,4 @@ pub(in crate::cli) struct KeyListArgs {
 
 fn type_names() -> PossibleValuesParser {
     PossibleValuesParser::new(Type::CODES.map(|(of, _)| of.name()))
-}
-
-pub(super) fn command() -> Command {
-    KeyListArgs::augment_args(Command::new("keys"))
-        .about("List keys")
-        .long_about(None)
-        .after_help(HELP)
-        .display_order(5)
 }

@@ -4,19 +4,19 @@ pub(super) mod backup;
 pub(super) mod changes;
 pub(super) mod database;
 pub(super) mod doctor;
-pub mod faults;
+pub(super) mod faults;
 pub(super) mod key_list;
-pub mod keys;
+pub(super) mod keys;
 pub(super) mod layout;
 pub(super) mod lists;
 pub(super) mod man_pages;
 mod overview;
 pub(super) mod policy;
-pub mod sim;
+pub(super) mod sim;
 pub(super) mod sorted_sets;
-pub mod start;
+pub(super) mod start;
 pub(super) mod terms;
-pub mod tls;
+pub(super) mod tls;
 pub(super) mod users;
 
 use std::ffi::OsString;
@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use clap::{Arg, ArgMatches, Args, Command, CommandFactory, Parser, Subcommand, ValueEnum};
+use clap::{Args, Command, CommandFactory, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 
 pub use crate::config::{duration, host_port};
@@ -106,6 +106,32 @@ pub enum Verb {
     Bench(BenchArgs),
     /// Print a completion script for a shell
     Completions(CompletionsArgs),
+    #[command(flatten)]
+    Sorted(sorted_sets::SortedVerb),
+    /// List keys
+    #[command(name = "keys", after_help = key_list::HELP, display_order = 5)]
+    KeyList(key_list::KeyListArgs),
+    #[command(flatten)]
+    Lists(lists::ListVerb),
+    /// Follow the keys that change
+    #[command(after_help = changes::HELP)]
+    Changes(changes::ChangesArgs),
+    #[command(flatten)]
+    Backup(backup::BackupVerb),
+    #[command(flatten)]
+    Cluster(layout::ClusterVerb),
+    /// Choose the consistency of the keys with a prefix for all clients
+    #[command(subcommand, after_help = policy::HELP, display_order = 4)]
+    Policy(policy::PolicyAction),
+    /// List, create, change and delete users
+    #[command(subcommand, after_help = users::HELP, display_order = 4)]
+    User(users::UserAction),
+    /// Check a cluster and say what to do about each finding
+    #[command(after_help = doctor::HELP, display_order = 2)]
+    Doctor(doctor::DoctorArgs),
+    /// Write a man page for each subcommand into a directory
+    #[command(after_help = man_pages::HELP)]
+    ManPages(man_pages::ManPagesArgs),
 }
 
 /// Flags for connecting to a cluster and choosing the output format.
@@ -244,7 +270,10 @@ pub struct StatusArgs {
     pub connect: ConnectArgs,
     /// Wait until the cluster reaches this state; fail after --timeout
     #[arg(long, value_enum, value_name = "STATE")]
-    pub wait: Option<StatusWait>,
+    pub wait: Option<AwaitedState>,
+    /// Members that may be down during --wait caught-up; they must be a minority
+    #[arg(long, value_name = "NAME[,…]", value_delimiter = ',', requires = "wait", help_heading = None::<&str>)]
+    pub except: Vec<String>,
 }
 
 /// `tidewater scrub`
@@ -267,16 +296,6 @@ pub struct ScrubArgs {
 
 /// The cluster state that `status --wait` waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum StatusWait {
-    /// Every node replies and is healthy
-    Up,
-    /// Every node is up, and all owners have every write from before the command
-    #[value(alias = "in-sync")]
-    Level,
-}
-
-/// The states of `status --wait` on the command line. The released [`StatusWait`] cannot gain a variant.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum AwaitedState {
     /// Every node replies and is healthy
     Up,
@@ -286,15 +305,6 @@ pub(super) enum AwaitedState {
     Level,
     /// Every node but those of --except is healthy, and has caught up with the members that are up
     CaughtUp,
-}
-
-impl From<StatusWait> for AwaitedState {
-    fn from(state: StatusWait) -> Self {
-        match state {
-            StatusWait::Up => Self::Up,
-            StatusWait::Level => Self::Level,
-        }
-    }
 }
 
 /// `tidewater import PATH...`
@@ -330,7 +340,7 @@ wait for the next run.
 Exit code 0: every unexpired item was acknowledged. docs/import-export.md has the full rules.")]
 pub struct ImportArgs {
     /// Files, folders and record files; - reads records from standard input
-    #[arg(value_name = "PATH", required = true)]
+    #[arg(value_name = "PATH", required_unless_present = "from")]
     pub paths: Vec<PathBuf>,
     /// Prefix for keys derived from file paths; not allowed with records, which contain their own keys
     #[arg(long, value_name = "TEXT", default_value = "")]
@@ -354,6 +364,24 @@ pub struct ImportArgs {
     pub connect: ConnectArgs,
     #[command(flatten)]
     pub consistency: ConsistencyArgs,
+    /// How to read the files named on the command line
+    #[arg(long, value_enum, value_name = "FORMAT", default_value = "auto", display_order = 100, help_heading = None::<&str>)]
+    pub format: ImportFormat,
+    #[arg(
+        help = "Copy a running Redis or Redis Cluster: redis://[USER:PASSWORD@]HOST[:PORT][/DB], or rediss:// for TLS; \
+                  REDISCLI_AUTH can hold the password"
+    )]
+    #[arg(long, value_name = "URL", conflicts_with_all = ["paths", "prefix", "format"])]
+    #[arg(display_order = 101, help_heading = None::<&str>)]
+    pub from: Option<String>,
+    /// Client certificate (PEM) to present to a rediss:// source
+    #[arg(long, value_name = "FILE", requires_all = ["from", "from_key"], conflicts_with = "paths")]
+    #[arg(display_order = 102, help_heading = None::<&str>)]
+    pub from_cert: Option<PathBuf>,
+    /// Private key (PEM) of --from-cert
+    #[arg(long, value_name = "FILE", requires_all = ["from", "from_cert"], conflicts_with = "paths")]
+    #[arg(display_order = 103, help_heading = None::<&str>)]
+    pub from_key: Option<PathBuf>,
 }
 
 /// The value of `import --format`.
@@ -369,53 +397,9 @@ pub(super) enum ImportFormat {
     Value,
 }
 
-impl ImportFormat {
-    /// Extracts the flag from a command line parsed by [`command`].
-    pub(super) fn of(matches: &ArgMatches) -> Self {
-        let import = matches.subcommand_matches("import");
-        import.and_then(|import| import.get_one("format").copied()).unwrap_or(Self::Auto)
-    }
-}
-
-/// The complete command-line definition: [`Cli`] plus the subcommands and flags added since the first release. Those
-/// are separate, because a new variant or field would break programs that match or construct the public types.
+/// The complete command-line definition: [`Cli`] with the flags that many subcommands share, and with its grouped help.
 pub(super) fn command() -> Command {
-    let format = Arg::new("format")
-        .long("format")
-        .value_name("FORMAT")
-        .value_parser(clap::value_parser!(ImportFormat))
-        .default_value("auto")
-        .help("How to read the files named on the command line")
-        .help_heading(None::<&str>);
-    let released = Cli::command();
-    let about = released.get_about().cloned().unwrap_or_default();
-    let command = sorted_sets::SortedVerb::augment_subcommands(released).subcommand(key_list::command());
-    let command = lists::ListVerb::augment_subcommands(command).subcommand(changes::command());
-    // Deriving from a type also copies its doc comment into the help text.
-    let command = layout::ClusterVerb::augment_subcommands(backup::BackupVerb::augment_subcommands(command))
-        .about(about)
-        .long_about(None);
-    let command = terms::add_flags(database::add_flags(command)).subcommand(policy::command());
-    let command = command.subcommand(users::command()).subcommand(doctor::command()).subcommand(man_pages::command());
-    overview::with_groups(command)
-        .mut_subcommand("import", |import| super::import_redis::add_flag(import.arg(format)))
-        .mut_subcommand("faults", faults::LimitVerb::augment_subcommands)
-        .mut_subcommand("export", backup::BackupExport::add_flags)
-        .mut_subcommand("status", |status| {
-            let except = Arg::new("except")
-                .long("except")
-                .value_name("NAME[,…]")
-                .value_delimiter(',')
-                .action(clap::ArgAction::Append)
-                .requires("wait")
-                .help("Members that may be down during --wait caught-up; they must be a minority")
-                .help_heading(None::<&str>);
-            status.mut_arg("wait", |wait| wait.value_parser(clap::value_parser!(AwaitedState))).arg(except)
-        })
-        .mut_subcommand("sim", |command| command.args([sim::swarm_flag(), sim::redis_flag(), sim::nodes_option()]))
-        .mut_subcommand("dev", |dev| {
-            backup::DevRestore::add_flags(start::Resize::add_flags(dev)).arg(start::dev_set_flag())
-        })
+    overview::with_groups(terms::add_flags(database::add_flags(Cli::command())))
 }
 
 /// `tidewater export`
@@ -449,6 +433,8 @@ pub struct ExportArgs {
     pub connect: ConnectArgs,
     #[command(flatten)]
     pub reads: ReadArgs,
+    #[command(flatten)]
+    pub backup: backup::BackupExport,
 }
 
 #[derive(Debug, Args)]
@@ -494,12 +480,6 @@ mod tests {
     }
 
     #[test]
-    fn version_includes_store_format_and_protocol() {
-        let output = parse("tidewater --version").expect_err("nothing is run").to_string();
-        assert!(output.contains(&format!("(store format {FORMAT}, protocol {PROTOCOL})")), "{output}");
-    }
-
-    #[test]
     fn the_version_names_the_store_format_and_the_protocol() {
         assert_eq!(*VERSION, format!("{} (store format 13, protocol 11)", env!("CARGO_PKG_VERSION")));
     }
@@ -508,7 +488,7 @@ mod tests {
     fn every_subcommand_has_help() {
         let mut command = command();
         command.build();
-        assert_eq!(command.get_about(), Cli::command().get_about());
+        assert!(command.get_about().is_some_and(|about| about.to_string().starts_with("An eventually consistent")));
         for verb in command.get_subcommands() {
             assert!(verb.get_about().is_some(), "{} has no help", verb.get_name());
         }

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::builder::BoolishValueParser;
-use clap::{Args, Command, Subcommand};
+use clap::{Args, Subcommand};
 
 use super::{ConnectArgs, bytes, duration};
 use crate::data::choices::{Choice, Choices, Rule};
 use crate::data::consistency::Level;
 use crate::data::id::Namespace;
 
-const HELP: &str = "\
+pub(super) const HELP: &str = "\
 Examples:
   tidewater policy add --db 0 --prefix lock: --serial
   tidewater policy add --prefix cache: --read one --write one
@@ -115,13 +115,4 @@ pub(in crate::cli) struct RuleArgs {
     pub wait_timeout: Duration,
     #[command(flatten)]
     pub connect: ConnectArgs,
-}
-
-pub(super) fn command() -> Command {
-    PolicyAction::augment_subcommands(Command::new("policy"))
-        .about("Choose the consistency of the keys with a prefix for all clients")
-        .after_help(HELP)
-        .subcommand_required(true)
-        .arg_required_else_help(true)
-        .display_order(4)
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clap::{Arg, ArgAction, Args};
+use clap::Args;
 
 use super::{Output, duration};
 use crate::node::injected_bugs::InjectedBug;
@@ -60,16 +60,21 @@ pub struct SimArgs {
     /// Output format
     #[arg(long, value_enum, value_name = "FORMAT", default_value = "text")]
     pub output: Output,
+    /// Let each seed switch every workload, fault, layout changes and backups on or off independently
+    #[arg(long, conflicts_with = "aim")]
+    pub swarm: bool,
+    /// Run Redis clients against the real frontend, and check only their replies
+    #[arg(long, conflicts_with_all = ["aim", "swarm"])]
+    pub redis: bool,
+    /// Run the plans of --swarm on this many nodes, from 10 to 100 [default: 3 to 9, by seed]
+    #[arg(long, value_name = "COUNT", conflicts_with_all = ["aim", "redis"])]
+    #[arg(value_parser = clap::value_parser!(u16).range(10..=100))]
+    pub nodes: Option<u16>,
 }
 
 impl SimArgs {
     /// The default of `--hurt`, the duration of fault injection.
     pub const HURT: Duration = Duration::from_secs(8);
-}
-
-pub(super) fn swarm_flag() -> Arg {
-    let help = "Let each seed switch every workload, fault, layout changes and backups on or off independently";
-    Arg::new("swarm").long("swarm").action(ArgAction::SetTrue).conflicts_with("aim").help(help)
 }
 
 fn planted(name: &str) -> Result<InjectedBug, String> {
@@ -106,15 +111,4 @@ fn hurt(text: &str) -> Result<Duration, String> {
     } else {
         Err(format!("'{text}' is not between 100ms and 10m"))
     }
-}
-
-pub(super) fn redis_flag() -> Arg {
-    let help = "Run Redis clients against the real frontend, and check only their replies";
-    Arg::new("redis").long("redis").action(ArgAction::SetTrue).conflicts_with_all(["aim", "swarm"]).help(help)
-}
-
-pub(super) fn nodes_option() -> Arg {
-    let option = Arg::new("nodes").long("nodes").value_name("COUNT").conflicts_with_all(["aim", "redis"]);
-    let help = "Run the plans of --swarm on this many nodes, from 10 to 100 [default: 3 to 9, by seed]";
-    option.value_parser(clap::value_parser!(u16).range(10..=100)).help(help)
 }

@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Arg, ArgAction, ArgMatches, Args, Command};
+use clap::Args;
 
+use super::backup::DevRestore;
 use super::duration;
 
 /// `tidewater dev`
@@ -61,55 +62,22 @@ pub struct DevArgs {
     /// How long to wait until every node is ready
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = duration)]
     pub ready_timeout: Duration,
+    /// Add a node to a running cluster, wait until it has its data, then exit
+    #[arg(long, conflicts_with_all = NO_RESIZE)]
+    pub add_node: bool,
+    /// Remove node K from a running cluster, wait until its data has moved, stop it, then exit
+    #[arg(long, value_name = "K", value_parser = clap::value_parser!(u16).range(1..), conflicts_with_all = NO_RESIZE)]
+    #[arg(conflicts_with_all = ["add_node", "allow_faults", "ready_timeout"])]
+    pub remove_node: Option<u16>,
+    #[command(flatten)]
+    pub restore: DevRestore,
+    /// Override one setting of the nodes, as name=value or section.name=value
+    #[arg(long = "set", value_name = "NAME=VALUE", conflicts_with = "remove_node")]
+    pub overrides: Vec<String>,
 }
 
-/// The value of `dev --add-node` or `dev --remove-node K`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::cli) enum Resize {
-    Add,
-    Remove(u16),
-}
-
-impl Resize {
-    pub(super) fn add_flags(dev: Command) -> Command {
-        let others = ["nodes", "resp_port", "quic_port", "http_port", "replicas", "zones", "restart"];
-        let add = Arg::new("add_node")
-            .long("add-node")
-            .action(ArgAction::SetTrue)
-            .conflicts_with_all(others)
-            .help("Add a node to a running cluster, wait until it has its data, then exit");
-        let remove = Arg::new("remove_node")
-            .long("remove-node")
-            .value_name("K")
-            .value_parser(clap::value_parser!(u16).range(1..))
-            .conflicts_with_all(others)
-            .conflicts_with_all(["add_node", "allow_faults", "ready_timeout"])
-            .help("Remove node K from a running cluster, wait until its data has moved, stop it, then exit");
-        dev.arg(add).arg(remove)
-    }
-
-    /// Extracts the flags from a parsed command line.
-    pub(in crate::cli) fn of(matches: &ArgMatches) -> Option<Self> {
-        let dev = matches.subcommand_matches("dev")?;
-        dev.get_one("remove_node").copied().map(Self::Remove).or(dev.get_flag("add_node").then_some(Self::Add))
-    }
-}
-
-/// Returns the definition of `dev --set`.
-pub(super) fn dev_set_flag() -> Arg {
-    Arg::new("overrides")
-        .long("set")
-        .value_name("NAME=VALUE")
-        .action(ArgAction::Append)
-        .conflicts_with("remove_node")
-        .help("Override one setting of the nodes, as name=value or section.name=value")
-}
-
-/// Returns the values of `dev --set`.
-pub(in crate::cli) fn dev_overrides(matches: &ArgMatches) -> Vec<String> {
-    let values = matches.subcommand_matches("dev").and_then(|dev| dev.get_many::<String>("overrides"));
-    values.into_iter().flatten().cloned().collect()
-}
+/// The flags of `dev` that go with neither `--add-node` nor `--remove-node`.
+const NO_RESIZE: [&str; 7] = ["nodes", "resp_port", "quic_port", "http_port", "replicas", "zones", "restart"];
 
 /// `tidewater node`
 #[derive(Args, Clone, Debug)]

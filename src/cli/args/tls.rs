@@ -2,8 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
-use clap::{Arg, ArgMatches, Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum};
 
 use super::Output;
 
@@ -50,7 +49,6 @@ pub struct TlsInitArgs {
 }
 
 #[derive(Args, Clone, Debug)]
-#[command(arg = user_flag())]
 pub struct TlsIssueArgs {
     /// Directory that holds ca.crt and ca.key
     #[arg(long, value_name = "DIR")]
@@ -59,7 +57,7 @@ pub struct TlsIssueArgs {
     #[arg(long, value_name = "NAME")]
     pub name: String,
     /// The kind of process that the certificate is for
-    #[arg(long, value_name = "ROLE", value_parser = role_parser())]
+    #[arg(long, value_enum, value_name = "ROLE")]
     pub role: TlsRole,
     /// A host name or address at which Redis clients reach the node over TLS; may be repeated
     #[arg(long = "host", value_name = "HOST")]
@@ -73,41 +71,19 @@ pub struct TlsIssueArgs {
     /// Replace an existing certificate; without --host, its hosts are kept
     #[arg(long)]
     pub force: bool,
+    /// Give the certificate only the rights of this user (see ACL SETUSER); --force keeps the old one's user
+    #[arg(long, value_name = "USER")]
+    pub user: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum TlsRole {
+    /// A node of the cluster
     Node,
+    /// A client that reads and writes keys
     Client,
-}
-
-/// The `--role` of an admin certificate. It parses as [`TlsRole::Client`], as a new variant would break the public API.
-const ADMIN_ROLE: &str = "admin";
-
-fn role_parser() -> impl TypedValueParser<Value = TlsRole> {
-    let roles = [
-        PossibleValue::new("node").help("A node of the cluster"),
-        PossibleValue::new("client").help("A client that reads and writes keys"),
-        PossibleValue::new(ADMIN_ROLE).help("A client that may also change the layout and finalize an upgrade"),
-    ];
-    PossibleValuesParser::new(roles).map(|role| if role == "node" { TlsRole::Node } else { TlsRole::Client })
-}
-
-/// Defines `--user` separately, because a new field in the public [`TlsIssueArgs`] would break compatibility.
-fn user_flag() -> Arg {
-    let help = "Give the certificate only the rights of this user (see ACL SETUSER); --force keeps the old one's user";
-    Arg::new("user").long("user").value_name("USER").help(help)
-}
-
-/// Returns the value of `--user` if the command line is `tidewater tls issue`.
-pub(crate) fn issued_user(matches: &ArgMatches) -> Option<String> {
-    matches.subcommand_matches("tls")?.subcommand_matches("issue")?.get_one::<String>("user").cloned()
-}
-
-/// Returns true if the command line is `tidewater tls issue --role admin`.
-pub(crate) fn issues_admin(matches: &ArgMatches) -> bool {
-    let issue = matches.subcommand_matches("tls").and_then(|tls| tls.subcommand_matches("issue"));
-    issue.and_then(|issue| issue.get_raw("role")).is_some_and(|mut roles| roles.any(|role| role == ADMIN_ROLE))
+    /// A client that may also change the layout and finalize an upgrade
+    Admin,
 }
 
 #[derive(Args, Clone, Debug)]

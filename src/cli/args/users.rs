@@ -1,12 +1,12 @@
 //! Arguments of `tidewater user`.
 
 use bytes::Bytes;
-use clap::{Command, Subcommand};
+use clap::Subcommand;
 
 use super::{ConnectArgs, bytes};
 use crate::data::acl::{NAME_FORM, user_name};
 
-const HELP: &str = "\
+pub(super) const HELP: &str = "\
 Examples:
   tidewater user set --password-stdin shop on '~cart:*' +@read +@write -del < password.txt
   tidewater user set shop off                    disable the user and end its logins
@@ -54,13 +54,4 @@ pub(in crate::cli) enum UserAction {
 
 fn valid_name(text: &str) -> Result<String, &'static str> {
     user_name(text.as_bytes()).map(str::to_owned).ok_or(NAME_FORM)
-}
-
-pub(super) fn command() -> Command {
-    UserAction::augment_subcommands(Command::new("user"))
-        .about("List, create, change and delete users")
-        .after_help(HELP)
-        .subcommand_required(true)
-        .arg_required_else_help(true)
-        .display_order(4)
 }

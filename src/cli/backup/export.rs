@@ -11,16 +11,12 @@ use crate::data::id::Namespace;
 use crate::devcluster::LocalCluster;
 use crate::host::backup::{Catalog, check_files, load_inventories};
 
-pub(in crate::cli) async fn run(
-    args: ExportArgs,
-    backup: BackupExport,
-    namespace: Option<Namespace>,
-) -> Result<ExitCode, CliError> {
+pub(in crate::cli) async fn run(args: ExportArgs, namespace: Option<Namespace>) -> Result<ExitCode, CliError> {
     export::check_output(&args)?;
-    let BackupExport { id, from, config, key_file, scratch: parent, wait } = backup;
+    let BackupExport { id, from, config, key_file, scratch: parent, wait } = args.backup.clone();
     let source = SourceArgs { from, config, connect: args.connect.clone() };
     let target = verify::open_target(&source, key_file.as_deref()).await?;
-    let manifest = Catalog::select(&target, Some(id.as_str())).await?;
+    let manifest = Catalog::select(&target, id.as_deref()).await?;
     let target = target.for_reading(&manifest)?;
     check_files(&target, &manifest).await?;
     let inventories = load_inventories(&target, &manifest).await?;

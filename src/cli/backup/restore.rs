@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use super::{download_progress, given_keys, load_config, show};
-use crate::cli::args::backup::{DevRestore, RestoreArgs};
+use crate::cli::args::backup::RestoreArgs;
 use crate::cli::args::start::DevArgs;
 use crate::cli::{CliError, print, render};
 use crate::devcluster::{ClusterSpec, Purpose, create_restored};
@@ -65,14 +65,10 @@ pub(super) async fn run(args: RestoreArgs) -> Result<ExitCode, CliError> {
 }
 
 /// Restores a backup into a new local cluster, and then runs that cluster like `tidewater dev`.
-pub(in crate::cli) async fn dev(
-    args: DevArgs,
-    restore: DevRestore,
-    overrides: Vec<String>,
-) -> Result<ExitCode, CliError> {
+pub(in crate::cli) async fn dev(args: DevArgs) -> Result<ExitCode, CliError> {
+    let restore = args.restore.clone();
     let (cipher, _) = given_keys(restore.key_file.as_deref())?;
-    let target =
-        Target::open(&BackupSettings { target: Some(restore.from), cipher, ..BackupSettings::default() }).await?;
+    let target = Target::open(&BackupSettings { target: restore.from, cipher, ..BackupSettings::default() }).await?;
     let manifest = Catalog::select(&target, restore.backup.as_deref()).await?;
     let target = target.for_reading(&manifest)?;
     let manifest = if restore.from_replicas { intact_part(&target, &manifest, false).await? } else { manifest };
@@ -83,7 +79,7 @@ pub(in crate::cli) async fn dev(
     drop(advance);
     print(&format!("Restored {}.\n", describe(&manifest)))?;
     show::warn_if_partial(&manifest.summary());
-    crate::cli::dev::run_with(args, overrides).await
+    crate::cli::dev::run(args).await
 }
 
 /// Returns the backup without its damaged members, which then start empty.

@@ -13,8 +13,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde_json::json;
 
-use super::args::faults::{FaultsArgs, FaultsVerb, LimitVerb};
-use super::args::{ConnectArgs, Output};
+use super::args::Output;
+use super::args::faults::{FaultsArgs, FaultsVerb};
 use super::render::{self, columns};
 use super::{CliError, EXIT_FAILED, EXIT_UNKNOWN, connect, emit, print};
 use crate::admin::ClusterStatus;
@@ -25,12 +25,8 @@ use crate::wire::fault::FaultStatus;
 
 use order::{Part, Plan};
 
-pub async fn run(args: FaultsArgs) -> Result<ExitCode, CliError> {
-    run_at(&args, &connect::discovered(args.verb.connect())).await
-}
-
-/// Like [`run`], with the seeds of `connect` as given.
-pub(super) async fn run_at(args: &FaultsArgs, connect: &ConnectArgs) -> Result<ExitCode, CliError> {
+pub(super) async fn run(args: FaultsArgs) -> Result<ExitCode, CliError> {
+    let connect = args.verb.connect();
     let client = connect::to_seeds(connect, Consistency::default()).await?;
     let code = match args.verb {
         FaultsVerb::Show(_) => show(&client, connect.timeout, connect.output).await?,
@@ -41,15 +37,6 @@ pub(super) async fn run_at(args: &FaultsArgs, connect: &ConnectArgs) -> Result<E
             report(&plan, &replies, connect.output)?
         }
     };
-    client.close();
-    Ok(code)
-}
-
-/// Runs `faults bandwidth` or `faults slow-disk`.
-pub(super) async fn run_limit(verb: LimitVerb) -> Result<ExitCode, CliError> {
-    let client = connect::to_seeds(verb.connect(), Consistency::default()).await?;
-    let plan = order::plan_limit(&verb, &client.layout().0)?;
-    let code = report(&plan, &send_all(&client, &plan).await, verb.connect().output)?;
     client.close();
     Ok(code)
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::super::CliError;
-use super::super::args::faults::{FaultsVerb, LimitVerb, Nodes, SidesArgs};
+use super::super::args::faults::{FaultsVerb, Nodes, SidesArgs};
 use super::render;
 use crate::data::id::NodeId;
 use crate::ring::layout::{Layout, Member};
@@ -76,25 +76,16 @@ pub fn plan(verb: &FaultsVerb, layout: &Layout) -> Result<Plan, CliError> {
         }
         FaultsVerb::Heal(args) => heal(layout, &args.nodes.clone().unwrap_or_default()),
         FaultsVerb::Show(_) => Err(CliError::usage("`faults show` sends no fault commands")),
-    }
-}
-
-/// Builds the plan for `bandwidth` or `slow-disk`.
-pub fn plan_limit(verb: &LimitVerb, layout: &Layout) -> Result<Plan, CliError> {
-    match verb {
-        LimitVerb::Bandwidth(args) => {
+        FaultsVerb::Bandwidth(args) => {
             let title = format!("bandwidth {}", super::format::rate(args.bits_per_s));
             let faults = vec![NetworkFault::Bandwidth { bits_per_s: args.bits_per_s }];
             sides(layout, &args.left, &args.right, &args.sides, &title, AppliedAt::Sender(faults))
         }
-        LimitVerb::SlowDisk(args) => {
+        FaultsVerb::SlowDisk(args) => {
             let (read, write) = (args.read.unwrap_or_default(), args.write.unwrap_or_default());
             let order = FaultOrder::slow_disk(read, write, args.lasting.map(|time| time.as_millis() as u64));
-            let nodes = members(layout, &args.nodes.nodes)?;
             let delays = super::format::disk_delays(read, write);
-            let title = format!("slow disk, {delays}{}: {}", lasting(args.lasting), names(&nodes));
-            let part = |node: Member| Part { node, order: order.clone(), instead: Vec::new(), may_refuse: false };
-            Ok(Plan { title, parts: nodes.into_iter().map(part).collect() })
+            all(&|| order.clone(), &args.nodes.nodes, &format!("slow disk, {delays}{}:", lasting(args.lasting)))
         }
     }
 }
@@ -184,7 +175,7 @@ fn lasting(time: Option<Duration>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use clap::{FromArgMatches, Parser};
+    use clap::Parser;
 
     use super::super::super::args::{Cli, Verb};
     use super::*;
@@ -284,18 +275,9 @@ mod tests {
 
     #[test]
     fn limits_are_sent_to_the_senders_and_to_the_slow_nodes() {
-        let orders = |line: &str| {
-            let matches = crate::cli::args::command().try_get_matches_from(line.split(' ')).unwrap();
-            let verb = LimitVerb::from_arg_matches(matches.subcommand_matches("faults").unwrap()).unwrap();
-            let parts = plan_limit(&verb, &layout()).unwrap().parts;
-            parts.into_iter().map(|part| (part.node.name, part.order)).collect::<Vec<_>>()
-        };
         let limit = |peer| FaultOrder::bandwidth(ids([peer]), 10_000_000, Some(5_000));
-        assert_eq!(
-            orders("tidewater faults bandwidth n1 n2 10Mbit --for 5s"),
-            [("n1".into(), limit("n2")), ("n2".into(), limit("n1"))]
-        );
+        assert_eq!(orders("bandwidth n1 n2 10Mbit --for 5s"), [("n1".into(), limit("n2")), ("n2".into(), limit("n1"))]);
         let slow = FaultOrder::slow_disk(Duration::from_millis(1), Duration::ZERO, None);
-        assert_eq!(orders("tidewater faults slow-disk n3 --read 1ms"), [("n3".into(), slow)]);
+        assert_eq!(orders("slow-disk n3 --read 1ms"), [("n3".into(), slow)]);
     }
 }

@@ -37,16 +37,9 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(1_500);
 const QUIET_WAIT: Duration = Duration::from_secs(2);
 
 /// Prints the cluster's status. With `--wait`, first polls until the cluster reaches the requested state.
-pub async fn run(args: StatusArgs) -> Result<ExitCode, CliError> {
-    run_as_given(connect::discovered(&args.connect), args.wait.map(AwaitedState::from), &[]).await
-}
-
-/// Like [`run`], with the seeds as given. `except` names the members that `--wait caught-up` does not wait for.
-pub(super) async fn run_as_given(
-    args: ConnectArgs,
-    awaited: Option<AwaitedState>,
-    except: &[String],
-) -> Result<ExitCode, CliError> {
+pub(super) async fn run(args: StatusArgs) -> Result<ExitCode, CliError> {
+    let StatusArgs { connect: args, wait: awaited, except } = args;
+    let except = &except[..];
     if !except.is_empty() && awaited != Some(AwaitedState::CaughtUp) {
         return Err(CliError::usage("--except needs --wait caught-up, because the other states need every member"));
     }
