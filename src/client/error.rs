@@ -173,6 +173,7 @@ pub(super) fn unexpected(wanted: &'static str, got: &ServerFrame) -> ClientError
         ServerFrame::Layout { .. } => "a layout",
         ServerFrame::Fault { .. } => "a fault status",
         ServerFrame::Changes { .. } => "a page of the change feed",
+        ServerFrame::Admin { .. } => "the reply to an admin request",
     };
     ClientError::UnexpectedReply { wanted, got: kind.into() }
 }

@@ -57,31 +57,6 @@ pub(crate) mod telemetry;
 mod thread_activity;
 pub(crate) mod wakeups;
 
-#[doc(hidden)]
-pub mod attention {
-    pub use super::stall_detector::*;
-}
-
-#[doc(hidden)]
-pub mod keeper {
-    pub use super::disk_monitor::*;
-}
-
-#[doc(hidden)]
-pub mod large {
-    pub use super::paged_delete::*;
-}
-
-#[doc(hidden)]
-pub mod native {
-    pub use super::quic_dispatch::*;
-}
-
-#[doc(hidden)]
-pub mod requests {
-    pub use super::request_metrics::*;
-}
-
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};

@@ -22,7 +22,6 @@ use crate::net::link::{CloseCode, Link};
 use crate::net::tls::Role;
 use crate::node::event::News;
 use crate::ring::lanes::LaneMap;
-use crate::wire::admin::AdminFrame;
 use crate::wire::client::{ClientFrame, ServerFrame};
 use crate::wire::codec;
 use crate::wire::frame::Class;
@@ -112,22 +111,12 @@ impl QuicDispatcher {
 
     /// Decodes and handles one frame from a client link. Returns the reason if the frame is not acceptable.
     fn handle_client_frame(&self, handle: &Handle, link: &Link, frame: &[u8], round: &mut Round) -> Result<(), String> {
-        if codec::is_v6(frame) {
-            match codec::decode_v6(frame, self.frame_bytes_max).map_err(|error| error.to_string())? {
-                AdminFrame::Request { ticket, request } => {
-                    if access::admit_admin(handle.access(), link, ticket, &request) {
-                        handle.control().ask(link, ticket, request);
-                    }
-                }
-                AdminFrame::Reply { .. } => return Err("the frame is a reply, not a request".to_owned()),
-            }
-        } else if link.peer().role() == Role::Client {
-            let message = codec::decode_message(frame, self.frame_bytes_max).map_err(|error| error.to_string())?;
-            if access::admit(handle.access(), link, &message) {
-                self.handle_client_message(handle, link, message, round);
-            }
-        } else {
+        let message = codec::decode_message(frame, self.frame_bytes_max).map_err(|error| error.to_string())?;
+        if link.peer().role() != Role::Client && !matches!(message, ClientFrame::Admin { .. }) {
             return Err("a node certificate allows only admin requests on a client link".to_owned());
+        }
+        if access::admit(handle.access(), link, &message) {
+            self.handle_client_message(handle, link, message, round);
         }
         Ok(())
     }
@@ -182,6 +171,7 @@ impl QuicDispatcher {
                 });
             }
             ClientFrame::Layout { ticket } => send_to_client(link, &layout_reply(handle, ticket)),
+            ClientFrame::Admin { ticket, request } => handle.control().ask(link, ticket, request),
             ClientFrame::Changes { ticket, query } => {
                 crate::host::runtime::spawn(access::changes_for_user(handle.clone(), link.clone(), ticket, query));
             }

@@ -13,7 +13,8 @@ use super::link::{CloseCode, Link, LinkEnd, Sink};
 use super::options::NetOptions;
 use super::tls::Identity;
 use crate::ring::layout::Member;
-use crate::wire::admin::{AdminFrame, AdminReply, AdminRequest};
+use crate::wire::admin::{AdminReply, AdminRequest};
+use crate::wire::client::{ClientFrame, ServerFrame};
 use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
 use crate::wire::frame::Class;
 
@@ -23,9 +24,6 @@ const CLOSE_WAIT_MS: u64 = 200;
 /// The reason why a node did not reply to an [`AdminRequest`].
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AdminError {
-    /// The node runs a release that has no admin requests, so the request was not sent.
-    #[error("{name} at {address} runs a release that speaks only protocol 5")]
-    OldRelease { name: String, address: String },
     /// No connection could be opened, so the request was not sent.
     #[error(transparent)]
     Unreachable(#[from] NetError),
@@ -60,7 +58,7 @@ impl AdminClient {
         let (sender, mut replies) = mpsc::channel(1);
         let link = CloseOnDrop(self.0.dial_any(address, Arc::new(ReplySink(sender))).await?);
         let no_reply = |why: String| AdminError::NoReply { address: address.to_owned(), why };
-        let frame = codec::encode_v6(&AdminFrame::Request { ticket: 0, request });
+        let frame = codec::encode_message(&ClientFrame::Admin { ticket: 0, request });
         link.0.send(Class::Foreground, &frame).map_err(|error| no_reply(error.to_string()))?;
         let mut reply = match tokio::time::timeout(timeout, replies.recv()).await {
             Ok(Some(reply)) => reply.map_err(no_reply)?,
@@ -102,9 +100,9 @@ struct ReplySink(mpsc::Sender<Result<AdminReply, String>>);
 impl Sink for ReplySink {
     fn on_frames(&self, _: &Link, _: Class, frames: Vec<Bytes>) {
         let Some(frame) = frames.first() else { return };
-        drop(self.0.try_send(match codec::decode_v6(frame, MESSAGE_BYTES_MAX) {
-            Ok(AdminFrame::Reply { reply, .. }) => Ok(reply),
-            Ok(AdminFrame::Request { .. }) => Err("the node sent a request instead of a reply".to_owned()),
+        drop(self.0.try_send(match codec::decode_message(frame, MESSAGE_BYTES_MAX) {
+            Ok(ServerFrame::Admin { reply, .. }) => Ok(reply),
+            Ok(_) => Err("the reply is of another kind".to_owned()),
             Err(error) => Err(error.to_string()),
         }));
     }

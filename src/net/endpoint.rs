@@ -264,11 +264,6 @@ impl Endpoint {
         self.0.layout_mismatches.lock().await.recv().await
     }
 
-    #[doc(hidden)]
-    pub async fn misfit(&self) -> Option<PeerIdentity> {
-        self.layout_mismatch().await
-    }
-
     /// Returns the addresses of `addr` (`host:port`), or none if the lookup fails.
     pub(crate) async fn resolve(&self, addr: &str) -> Vec<SocketAddr> {
         self.0.resolver.resolve(addr).await.unwrap_or_default()

@@ -138,12 +138,6 @@ impl FaultControl {
         self.change(|rules| rules.default_rule = rule);
     }
 
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `set_default_rule`")]
-    pub fn set_everybody(&self, rule: Rule) {
-        self.set_default_rule(rule);
-    }
-
     /// Sets the fault rule for one peer. `Rule::default()` exempts the peer from the rule given to
     /// [`set_default_rule`](Self::set_default_rule).
     pub fn set_peer(&self, peer: SocketAddr, rule: Rule) {

@@ -32,7 +32,6 @@ use super::options::NetOptions;
 use super::stats::{NetStats, add};
 use super::task;
 use super::tls::{PeerIdentity, Protocol};
-use crate::ring::capability::Capability;
 use crate::wire::frame::{Class, FrameError, FrameReader, FrameWriter, Gathered};
 use crate::wire::transit::TransitDelay;
 
@@ -432,7 +431,7 @@ impl Link {
             || Backlog { frames: FrameWriter::new(options.frame_bytes_max), writing_bytes: 0, writing_frames: 0 };
         // The handshake has stated how many streams the peer allows. Opening one is free until data is written.
         let protocol = negotiated.protocol;
-        let wanted = if protocol.is_peer() && protocol.has(Capability::Record) { STREAMS_MAX } else { Class::COUNT };
+        let wanted = if protocol.is_peer() { STREAMS_MAX } else { Class::COUNT };
         let streams = Vec::from_iter((0..wanted).map_while(|_| connection.open_uni().now_or_never()?.ok()));
         let link = Self(Arc::new(Inner {
             id,

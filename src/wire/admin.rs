@@ -12,13 +12,6 @@ use crate::data::id::{Incarnation, NodeId, Partition, StoreId};
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::{Command, CommandError, Record};
 
-/// A frame on a client link: an [`AdminRequest`], or the [`AdminReply`] with the same ticket.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum AdminFrame {
-    Request { ticket: u64, request: AdminRequest },
-    Reply { ticket: u64, reply: AdminReply },
-}
-
 /// A request to one node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum AdminRequest {

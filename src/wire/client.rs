@@ -12,6 +12,7 @@ use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanPag
 use crate::data::terms::{Proof, Terms};
 use crate::data::token::SessionToken;
 use crate::ring::layout::Layout;
+use crate::wire::admin::{AdminReply, AdminRequest};
 use crate::wire::fault::{FaultOrder, FaultStatus};
 use crate::wire::feed::{Changes, Query};
 use crate::wire::status::{KeyStatus, NodeStatus};
@@ -48,6 +49,8 @@ pub(crate) enum ClientFrame {
     Fault { ticket: u64, order: FaultOrder },
     /// Reads the change feed.
     Changes { ticket: u64, query: Query },
+    /// The only request that a node may send on a client link.
+    Admin { ticket: u64, request: AdminRequest },
 }
 
 impl ClientFrame {
@@ -100,6 +103,10 @@ pub(crate) enum ServerFrame {
         ticket: u64,
         changes: Result<Changes, RequestError>,
     },
+    Admin {
+        ticket: u64,
+        reply: AdminReply,
+    },
 }
 
 impl ServerFrame {
@@ -117,7 +124,8 @@ impl ServerFrame {
             | Self::Explained { ticket, .. }
             | Self::Layout { ticket, .. }
             | Self::Fault { ticket, .. }
-            | Self::Changes { ticket, .. } => *ticket,
+            | Self::Changes { ticket, .. }
+            | Self::Admin { ticket, .. } => *ticket,
         }
     }
 }

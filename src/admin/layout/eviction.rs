@@ -51,8 +51,7 @@ impl Operator {
         }
         plan.warnings.extend(errors.iter().map(ChangeError::to_string));
         if record.is_stable() {
-            let command =
-                Command::Begin(Transition { evicted, accept_data_loss, ..self.transition(survey, &plan).await? });
+            let command = Command::Begin(Transition { evicted, accept_data_loss, ..self.transition(&plan).await? });
             record.after(&command, is_up)?;
             commands = vec![command];
         } else if earlier.is_some() {

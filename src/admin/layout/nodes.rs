@@ -59,7 +59,6 @@ impl Nodes {
         extra: Duration,
     ) -> Result<AdminReply, AskError> {
         self.client.call(address, request, self.timeout + extra).await.map_err(|error| match error {
-            error @ AdminError::OldRelease { .. } => AskError::Unreachable(error.to_string()),
             AdminError::Unreachable(error) => AskError::Unreachable(error.to_string()),
             AdminError::NoReply { why, .. } => AskError::NoReply(why),
         })

@@ -173,14 +173,14 @@ impl Operator {
     /// Checks a plan and starts its change.
     pub(crate) async fn apply(&self, survey: &Survey, plan: &LayoutPlan) -> Result<(), ChangeError> {
         Self::check(survey, plan)?;
-        let transition = self.transition(survey, plan).await?;
+        let transition = self.transition(plan).await?;
         // A plan without new nodes needs no more than its layout.
         let is_plain = transition.joiners.is_empty();
         self.run(survey, if is_plain { Command::Apply(transition.layout) } else { Command::Begin(transition) }).await
     }
 
     /// Returns the plan's layout with the store of each node that joins.
-    pub(super) async fn transition(&self, survey: &Survey, plan: &LayoutPlan) -> Result<Transition, ChangeError> {
+    pub(super) async fn transition(&self, plan: &LayoutPlan) -> Result<Transition, ChangeError> {
         let mut joiners = BTreeMap::new();
         let joining = plan.nodes.iter().filter(|node| node.before.is_none());
         for Member { id, quic, .. } in joining.map(|node| &node.member) {

@@ -132,7 +132,7 @@ mod tests {
 
     /// Returns the successive cluster records while `b` and `c` join `a`, from the copy phase to the change's end.
     fn records() -> Vec<Record> {
-        let before = Record::first(layout(3, &["a"])).after(&Command::Finalize, |_| true).expect("allowed");
+        let before = Record::first(layout(3, &["a"])).successor();
         let next = Layout { members: layout(3, &["a", "b", "c"]).members, ..before.layout.successor() };
         std::iter::successors(before.after(&Command::Apply(next), |_| true).ok(), Record::advanced).collect()
     }
@@ -146,10 +146,10 @@ mod tests {
     }
 
     #[test]
-    fn a_new_cluster_version_is_no_layout_change() {
+    fn a_new_epoch_alone_is_no_layout_change() {
         let first = Record::first(layout(3, &["a", "b"]));
-        let finalized = first.after(&Command::Finalize, |_| true).expect("allowed");
-        let survey = with_late_member(&finalized, &first);
+        let agreed = first.successor();
+        let survey = with_late_member(&agreed, &first);
         assert!(survey.has_late_members());
         assert_eq!(ChangeProgress::of(&survey), None);
     }

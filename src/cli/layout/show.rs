@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn a_joiner_with_a_full_disk_is_named() {
-        let before = Record::first(layout(1, &["a"])).after(&Command::Finalize, |_| true).expect("allowed");
+        let before = Record::first(layout(1, &["a"])).successor();
         let next = Layout { members: layout(1, &["a", "b"]).members, ..before.layout.successor() };
         let copy = before.after(&Command::Apply(next), |_| true).expect("all are up");
         let survey = Survey::sample(&copy, |status| {
@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn roles_stay_the_same_in_every_phase_and_an_abort_reverses_them() {
-        let before = Record::first(layout(1, &["a", "b"])).after(&Command::Finalize, |_| true).expect("allowed");
+        let before = Record::first(layout(1, &["a", "b"])).successor();
         let next = Layout { members: layout(1, &["b", "c"]).members, ..before.layout.successor() };
         let copy = before.after(&Command::Apply(next), |_| true).expect("all are up");
         let roles =

@@ -157,6 +157,7 @@ impl Cluster {
                 | ClientFrame::Where { .. }
                 | ClientFrame::Explain { .. }
                 | ClientFrame::Changes { .. }
+                | ClientFrame::Admin { .. }
                 | ClientFrame::Scrub { .. } => None,
             }
         })

@@ -118,8 +118,8 @@ impl LocalCluster {
 
     /// Returns the first node's cluster port, if its settings and the values of `--set` give it one.
     pub(crate) fn cluster_port(&self) -> Option<u16> {
-        let (loaded, extra) = crate::config::load(&self.nodes.first()?.config, &[], &self.overrides).ok()?;
-        let offset = extra.resp_cluster_port_offset;
+        let (loaded, _) = crate::config::load(&self.nodes.first()?.config, &[], &self.overrides).ok()?;
+        let offset = loaded.config.resp.cluster_port_offset;
         (offset > 0).then(|| loaded.config.resp.listen.port() + offset)
     }
 

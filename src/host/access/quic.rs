@@ -9,11 +9,9 @@ use crate::host::handle::Handle;
 use crate::host::reply::{send_changes, send_to_client};
 use crate::host::{feed, submit};
 use crate::net::link::Link;
-use crate::wire::admin::{AdminFrame, AdminReply, AdminRequest};
+use crate::wire::admin::{AdminReply, AdminRequest};
 use crate::wire::client::{ClientFrame, ServerFrame};
-use crate::wire::codec;
 use crate::wire::feed::Query;
-use crate::wire::frame::Class;
 use crate::wire::status::PROBE_PREFIX;
 
 /// Returns true if the client may send `message`. Otherwise sends the refusal.
@@ -41,6 +39,7 @@ pub(in crate::host) fn admit(access: &Access, link: &Link, message: &ClientFrame
         ClientFrame::Explain { key, .. } => check(Action::Read(&key.bytes), "explain"),
         ClientFrame::Status { .. } => check(Action::Monitor, "status"),
         ClientFrame::Layout { .. } => check(Action::Connect, "layout"),
+        ClientFrame::Admin { request, .. } => authorize_admin(access, link, request),
         ClientFrame::Scrub { .. } => audited("scrub", ""),
         ClientFrame::Fault { order, .. } => audited("fault", &format!("{order:?}")),
     };
@@ -55,6 +54,7 @@ fn refusal(message: &ClientFrame, denial: Denial) -> ServerFrame {
         ClientFrame::Explain { ticket, .. } => ServerFrame::Explained { ticket, known: Err(error) },
         ClientFrame::Fault { ticket, .. } => ServerFrame::Fault { ticket, status: Err(error) },
         ClientFrame::Changes { ticket, .. } => ServerFrame::Changes { ticket, changes: Err(error) },
+        ClientFrame::Admin { ticket, .. } => ServerFrame::Admin { ticket, reply: AdminReply::NotAdmin },
         ClientFrame::Request { ticket, .. }
         | ClientFrame::Where { ticket, .. }
         | ClientFrame::Status { ticket }
@@ -65,23 +65,17 @@ fn refusal(message: &ClientFrame, denial: Denial) -> ServerFrame {
     }
 }
 
-/// Returns false, and sends the refusal, if the certificate names a user who may not send `request`. The admin task
-/// still checks whether the request needs an admin certificate.
-pub(in crate::host) fn admit_admin(access: &Access, link: &Link, ticket: u64, request: &AdminRequest) -> bool {
+/// Fails if the certificate names a user who may not send `request`. The admin task still checks whether the request
+/// needs an admin certificate.
+fn authorize_admin(access: &Access, link: &Link, request: &AdminRequest) -> Result<(), Denial> {
     let (action, what) = match request {
-        _ if link.user().is_none() => return true,
+        _ if link.user().is_none() => return Ok(()),
         // These are checked like the subcommands of `ACL`, when they are served.
-        AdminRequest::Users(_) => return true,
+        AdminRequest::Users(_) => return Ok(()),
         AdminRequest::Status | AdminRequest::Sizes | AdminRequest::Staged { .. } => (Action::Monitor, "layout show"),
         _ => (Action::Admin, "admin request"),
     };
-    let is_allowed = access.link(link).authorize(action, what).is_ok();
-    if !is_allowed {
-        // If the refusal is lost, the client times out.
-        let _ =
-            link.send(Class::Foreground, &codec::encode_v6(&AdminFrame::Reply { ticket, reply: AdminReply::NotAdmin }));
-    }
-    is_allowed
+    access.link(link).authorize(action, what)
 }
 
 /// Runs a round of scans, and sends only the keys that the certificate's user may read.

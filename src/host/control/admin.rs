@@ -18,12 +18,8 @@ use crate::host::launcher::Launcher;
 use crate::host::options::{HostSettings, NodeConfig};
 use crate::host::repair;
 use crate::host::shared::LaneShared;
-use crate::net::link::Link;
-use crate::net::tls::Role;
 use crate::node::handover::Progress;
 use crate::node::replica::upper_bound;
-use crate::ring::capability::Capability;
-use crate::ring::circle::Fallbacks;
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::{CommandError, LATEST_VERSION};
 use crate::storage::Space;
@@ -84,7 +80,7 @@ impl AdminTask {
             // A client that has given up must not start a command that it would not learn the outcome of.
             _ if caller.link.end().is_some() => return,
             AdminRequest::Stage { .. } | AdminRequest::Run(_) if !caller.link.is_admin() => AdminReply::NotAdmin,
-            AdminRequest::Status => AdminReply::Status(Box::new(self.status(&caller.link).await)),
+            AdminRequest::Status => AdminReply::Status(Box::new(self.status().await)),
             AdminRequest::Hints => self.hints().await,
             AdminRequest::Store => AdminReply::Store(self.store),
             AdminRequest::Sizes => AdminReply::Sizes(self.sizes().await),
@@ -158,7 +154,7 @@ impl AdminTask {
         self.configured_hash.is_some()
     }
 
-    async fn status(&mut self, link: &Link) -> ControlStatus {
+    async fn status(&mut self) -> ControlStatus {
         let has_outdated_layout = self.has_outdated_layout().await;
         let (port, snapshot) = (self.handle.control(), self.handle.control().snapshot());
         let progress = port.progress(snapshot.record.epoch);
@@ -171,28 +167,11 @@ impl AdminTask {
         let disk = &self.shared.disk;
         let (free_bytes, needed_bytes) =
             (disk.free_bytes.load(Ordering::Relaxed), disk.needed_bytes.load(Ordering::Relaxed));
-        let mut record = (*snapshot.record).clone();
-        // An earlier command line cannot decode these fields. A joining node stores the record, so it gets all of it.
-        if link.peer().role() == Role::Client {
-            (record.fallbacks, record.notified) = (Fallbacks::All, Default::default());
-            if !link.protocol().has(Capability::Absences) {
-                // Such a command line would wait forever for the removal of a member that an abort has kept.
-                let rests = record.is_stable();
-                record.evicted.retain(|_| !rests);
-                record.attendance = Default::default();
-            }
-            if !link.protocol().has(Capability::LevelPolicies) {
-                record.levels.clear();
-            }
-            if !link.protocol().has(Capability::SerialPolicies) {
-                (record.policies, record.salt) = Default::default();
-            }
-        }
         ControlStatus {
             member: self.member.clone(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
             version_max: LATEST_VERSION,
-            record,
+            record: (*snapshot.record).clone(),
             is_done: snapshot.is_done,
             is_retired: snapshot.is_retired,
             has_outdated_layout,

@@ -19,7 +19,8 @@ use crate::node::handover::Progress;
 use crate::ring::layout::Layout;
 use crate::ring::record::{Command, CommandError, Record};
 use crate::ring::view::View;
-use crate::wire::admin::{AdminFrame, AdminReply, AdminRequest};
+use crate::wire::admin::{AdminReply, AdminRequest};
+use crate::wire::client::ServerFrame;
 use crate::wire::codec;
 use crate::wire::control::ControlMessage;
 use crate::wire::frame::Class;
@@ -73,7 +74,7 @@ pub(super) struct AdminCaller {
 
 impl AdminCaller {
     pub(super) fn reply(self, reply: AdminReply) {
-        let frame = codec::encode_v6(&AdminFrame::Reply { ticket: self.ticket, reply });
+        let frame = codec::encode_message(&ServerFrame::Admin { ticket: self.ticket, reply });
         if let Err(error) = self.link.send(Class::Foreground, &frame) {
             tracing::debug!(client = self.link.peer().name(), %error, "the reply to an admin request was not sent");
         }
@@ -236,7 +237,7 @@ impl ControlPort {
         self.is_listening.store(is_listening, Ordering::SeqCst);
     }
 
-    /// Returns true while this node expects its new cluster to finalize itself.
+    /// Returns true while this node waits for the members of its new cluster to meet.
     pub(in crate::host) fn is_founding(&self) -> bool {
         self.is_founding.load(Ordering::SeqCst)
     }

@@ -1,4 +1,4 @@
-//! Fetches the cluster record of a node whose link was refused. Every release with a record answers this question on a
+//! Fetches the cluster record of a node whose link was refused. A node answers this question on a
 //! client link, which carries no data.
 
 use std::time::Duration;

@@ -14,7 +14,6 @@ use crate::host::handle::Handle;
 use crate::host::peers::{Namesake, PeerReport};
 use crate::host::shared::LaneShared;
 use crate::node::control::ListedAddress;
-use crate::ring::capability::Capability;
 use crate::ring::record::Record;
 use crate::wire::admin::{AdminReply, AdminRequest, Succession};
 
@@ -90,7 +89,7 @@ impl SuccessorCheck {
 
     /// Asks further members for a successor if too few answers still hold. Returns false if a question must be repeated.
     pub(in crate::host) async fn ask_witnesses(&mut self) -> bool {
-        if !self.handle.control().snapshot().record.has(Capability::Witnesses) {
+        if !self.handle.control().snapshot().record.is_founded() {
             return true;
         }
         let mut members = self.running_members();

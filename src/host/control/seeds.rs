@@ -69,7 +69,6 @@ pub(super) async fn find_record(
     if let Some(member) = record.active().find(|member| member.name == config.name) {
         let answering = match client.call(&member.quic, AdminRequest::Status, CALL_TIMEOUT).await {
             Ok(AdminReply::Status(status)) => Some(status.member.name),
-            Err(AdminError::OldRelease { name, .. }) => Some(name),
             _ => None,
         };
         if answering.as_ref() == Some(&config.name) {
@@ -140,7 +139,7 @@ fn has_no_record(reply: &Result<AdminReply, AdminError>) -> bool {
     match reply {
         Ok(AdminReply::Status(status)) => status.record.epoch == 0,
         Ok(_) => false,
-        Err(error) => is_waiting(error) || matches!(error, AdminError::OldRelease { .. }),
+        Err(error) => is_waiting(error),
     }
 }
 

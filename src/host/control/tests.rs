@@ -162,10 +162,6 @@ async fn backup_commands_need_an_admin_and_backup_steps_need_a_member() {
 async fn only_an_admin_stages_and_runs_and_any_client_reads() {
     let site = Site::new();
     let config = site.config("n1", "n1", layout(&["n1"]));
-    // An earlier release has used the data directory.
-    let (folder, _) = crate::storage::DataFolder::open(&config.data, "n1", "shop", "").unwrap();
-    crate::host::store_id(&*crate::host::open_store(&folder.store_path(), 0).unwrap()).unwrap();
-    drop(folder);
     let n1 = Host::start(&config).await.unwrap();
     set(&n1).await.unwrap();
     let client = AdminClient::new(identity(&site.authority, "app", Role::Client), WAIT_MAX).unwrap();

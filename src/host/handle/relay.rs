@@ -293,7 +293,7 @@ impl Handle {
                 tokio::spawn(async move {
                     let contexts = handle.own_contexts(slots).await;
                     let reply = PeerFrame::Relay(RelayMessage::Contexts { ticket, contexts });
-                    handle.send_relayed(from, &reply.encode_for(handle.view().version()));
+                    handle.send_relayed(from, &reply.encode());
                     drop(permit);
                 });
             }

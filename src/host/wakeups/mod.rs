@@ -230,18 +230,14 @@ impl Wakeups {
         let result = change(&mut table);
         let is_idle = table.lines.is_empty() && table.interested.is_empty() && table.quiet.is_empty();
         self.is_used.store(!is_idle, Ordering::SeqCst);
-        let (outbox, is_in_turn) = (std::mem::take(&mut table.outbox), table.passes_wake_ups_on());
+        let outbox = std::mem::take(&mut table.outbox);
         let broadcasts = std::mem::take(&mut table.broadcasts);
         drop(table);
         for (peer, hashes) in broadcasts {
             self.sender.iter().for_each(|send| send(peer, RelayMessage::Wake(hashes.clone())));
         }
         for (peer, wake_ups) in outbox {
-            let message = match is_in_turn {
-                true => RelayMessage::WakeInTurn(wake_ups),
-                false => RelayMessage::Wake(wake_ups.iter().map(|wake_up| wake_up.hash).collect()),
-            };
-            self.sender.iter().for_each(|send| send(peer, message.clone()));
+            self.sender.iter().for_each(|send| send(peer, RelayMessage::WakeInTurn(wake_ups.clone())));
         }
         result
     }

@@ -22,7 +22,7 @@ use super::commands::transactions;
 use super::limits::budget;
 use super::protocol::error;
 use super::session::Server;
-use super::{Plain, RespOptions, connection, execute, serve};
+use super::{Plain, RespOptions, connection, execute, retry, serve};
 use crate::api::backend::Backend;
 use crate::api::resp::plan::{Plan, RequestOptions, shape};
 use crate::api::resp::protocol::frame::Frame;
@@ -111,9 +111,14 @@ impl Node {
     fn apply(&self, request: Request) -> Response {
         let ack = Ack { node: self.me(), zone: 0, stand_in_for: None, fsynced: false };
         let mut state = self.state();
-        state.op_ids.extend(request.op_id);
-        let result = state.apply(request.key.bytes, request.op);
-        let unchanged = result == Ok(Reply::Bool(false));
+        let is_placeholder = retry::is_placeholder(&request.op);
+        let result = if is_placeholder {
+            Ok(Reply::Integer(0))
+        } else {
+            state.op_ids.extend(request.op_id);
+            state.apply(request.key.bytes, request.op)
+        };
+        let unchanged = is_placeholder || result == Ok(Reply::Bool(false));
         let mut acks = vec![ack; 3];
         acks[..state.fallback_acks].iter_mut().for_each(|ack| ack.stand_in_for = Some(NodeId(2)));
         let receipt = Receipt { acks, needed: 2, unchanged, ..Receipt::default() };

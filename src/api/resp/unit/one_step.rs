@@ -12,7 +12,6 @@ use super::remote::{CALL_BYTES_MAX, Ended};
 use super::runner::Runner;
 use super::script::{Invocation, Origin};
 use super::step::{ReadyCommand, Work};
-use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::dispatch::Resolved;
 use crate::api::resp::guarantees::Guarantees;
 use crate::api::resp::plan::Plan;
@@ -35,7 +34,8 @@ pub(super) struct Queued {
 fn call_of(
     commands: &[(&ReadyCommand, &Resolved)],
     version: Version,
-    (session, server, backend): (&Session, &Server, &DynBackend),
+    session: &Session,
+    server: &Server,
 ) -> Option<Invocation> {
     let (first, _) = commands.first()?;
     let mut keys = Vec::from_iter(commands.iter().flat_map(|(step, _)| &step.keys).cloned());
@@ -76,14 +76,8 @@ fn call_of(
 
 impl ReadyCommand {
     /// Returns the call that runs this command, if its keys are in one slot.
-    pub fn as_call(
-        &self,
-        resolved: &Resolved,
-        session: &Session,
-        server: &Server,
-        backend: &DynBackend,
-    ) -> Option<Box<Invocation>> {
-        let mut call = call_of(&[(self, resolved)], session.version, (session, server, backend))?;
+    pub fn as_call(&self, resolved: &Resolved, session: &Session, server: &Server) -> Option<Box<Invocation>> {
+        let mut call = call_of(&[(self, resolved)], session.version, session, server)?;
         call.origin = Origin::Command;
         Some(Box::new(call))
     }
@@ -106,7 +100,7 @@ impl Runner {
         let keyed = remaining.steps.iter().filter(|(_, step)| !step.is_keyless());
         let commands = Vec::from_iter(keyed.map(|(at, step)| (step, &queued.commands[*at])));
         let session = Session::new(self.client.clone(), &self.server.options);
-        let mut call = call_of(&commands, queued.version, (&session, &self.server, &self.backend))?;
+        let mut call = call_of(&commands, queued.version, &session, &self.server)?;
         call.origin = Origin::Transaction;
         // The guarantees of a write ignore a policy's maximum age, so they are the stricter ones.
         let (strictest, _) = commands.iter().find(|(_, resolved)| !resolved.is_read()).unwrap_or(&commands[0]);

@@ -315,7 +315,7 @@ pub(in crate::api::resp) fn single(
     }
     step.decide_order(backend)?;
     let is_movable = step.order == Order::Eventual && matches!(step.work, Work::Isolated(..));
-    let call = if is_movable { step.as_call(resolved, session, server, backend) } else { None };
+    let call = if is_movable { step.as_call(resolved, session, server) } else { None };
     match step.work {
         Work::Isolated(.., ref mut script) => *script = call,
         Work::Plan(Plan::Now(reply)) if returned_token.is_none() => return Ok(Dispatched::Reply(reply)),
