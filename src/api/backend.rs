@@ -53,7 +53,6 @@ pub trait Backend: Clone + Send + Sync + 'static {
     fn scan(&self, scan: ScanRequest) -> impl Future<Output = Result<ScanPage, RequestError>> + Send;
 
     /// Returns the pages for `scans`, in the same order. A node asks each peer once per lane for all of them.
-    #[doc(hidden)]
     fn scan_round(&self, scans: Vec<ScanRequest>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>> {
         Box::pin(join_all(scans.into_iter().map(|scan| self.scan(scan))))
     }
@@ -86,45 +85,38 @@ pub trait Backend: Clone + Send + Sync + 'static {
     }
 
     /// Returns the node if this backend is a real one. A mock has no peers, so it lacks the features that need them.
-    #[doc(hidden)]
     fn as_handle(&self) -> Option<&Handle> {
         None
     }
 
     /// Returns the node if it is a member of a real or simulated cluster.
-    #[doc(hidden)]
     #[expect(private_interfaces, reason = "only this crate has members")]
     fn member(&self) -> Option<&dyn Member> {
         self.as_handle().map(Handle::as_member)
     }
 
     /// Like [`Backend::member`], even if requests must not bypass this backend.
-    #[doc(hidden)]
     #[expect(private_interfaces, reason = "only this crate has members")]
     fn node(&self) -> Option<&dyn Member> {
         self.member()
     }
 
     /// Returns true if the requests run under the locks of a transaction or script.
-    #[doc(hidden)]
     fn holds_keys(&self) -> bool {
         false
     }
 
     /// Returns the node's access rules. A mock has only the user `default`, with every right.
-    #[doc(hidden)]
     fn access(&self) -> Access {
         self.as_handle().map_or_else(|| Access::standalone(&[]), |node| node.access().clone())
     }
 
     /// Returns true if this backend runs the writes to `key` as serial commands.
-    #[doc(hidden)]
     fn is_serial(&self, key: &Key) -> bool {
         self.member().is_some_and(|node| node.is_serial(key))
     }
 
     /// Returns the consistency of a request for `asked` on `key`, after the key's policy has completed it.
-    #[doc(hidden)]
     fn consistency_of(&self, key: &Key, asked: Consistency) -> Consistency {
         self.member().map_or(asked, |node| node.levels_of(key, asked, Default::default()).0)
     }

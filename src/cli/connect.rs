@@ -70,7 +70,7 @@ fn with_default_seeds(command: Command, matches: &ArgMatches) -> Command {
 }
 
 /// Returns the default of `--connect`. If `tls_dir` belongs to a local cluster, it lists that cluster's members.
-fn default_seeds(tls_dir: &Path) -> String {
+pub(super) fn default_seeds(tls_dir: &Path) -> String {
     let local = tls_dir.parent().map(member_addresses).unwrap_or_default();
     if local.is_empty() { DEFAULT_SEEDS.to_owned() } else { local.join(",") }
 }

@@ -48,7 +48,7 @@ pub(super) async fn run(args: ImportArgs, namespace: Namespace) -> Result<ExitCo
     };
     let options = ImportOptions {
         sources,
-        values_forced: format == ImportFormat::Value,
+        values_forced: args.format == ImportFormat::Value,
         prefix: args.prefix.clone(),
         named_journal: args.journal.clone(),
         on_completion,

@@ -1,4 +1,4 @@
-//! Returns the [`Proof`] of a call, for which the released `Answer` and `ClientError` have no field.
+//! Returns the [`Proof`] of a call, for which `Answer` and `ClientError` have no field.
 
 use std::pin::Pin;
 use std::sync::{Mutex, PoisonError};

@@ -47,7 +47,7 @@ pub struct Loaded {
     pub warnings: Vec<String>,
 }
 
-/// Settings kept outside [`NodeConfig`], because a new field there would break programs that use a struct literal.
+/// The settings that [`NodeConfig`] does not hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ExtraSettings {
     /// `shutdown_delay`: the time for which a stopping node fails its readiness probes but still serves requests.

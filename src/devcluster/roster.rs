@@ -15,7 +15,7 @@ const DEFAULT_REPLICAS: u8 = 3;
 /// The distance to the cluster ports. It is large, because users put further clusters on nearby ports.
 const CLUSTER_PORT_OFFSET: u16 = 10_000;
 
-/// The nodes whose processes should run. Stored in `nodes.toml`, as the first release rejects new keys in `dev.toml`.
+/// The nodes whose processes should run. They are stored in `nodes.toml`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Roster {
     /// The highest number that a node has ever had.

@@ -83,8 +83,7 @@ pub struct NodeConfig {
 /// created. No former member can exist, so the node does not wait for one.
 pub(crate) const NEW_CLUSTER_VARIABLE: &str = "TIDEWATER_NEW_CLUSTER";
 
-/// Settings of the host that have no field in [`NodeConfig`]. Programs build that struct with literals, so it cannot
-/// gain fields.
+/// Settings of the host that have no field in [`NodeConfig`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HostSettings {
     /// `join`: the QUIC addresses from which a node without a stored record fetches one.

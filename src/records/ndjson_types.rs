@@ -4,8 +4,7 @@
 //! or a string, which can also be `inf` or `-inf`. A HyperLogLog maps the numbers of its nonzero registers to their
 //! values.
 //!
-//! Adding a variant to the public enum [`Part`] would break compatibility, so both types are held as a [`Part::Hash`]
-//! with reserved field names.
+//! Both types are held as a [`Part::Hash`] with reserved field names.
 
 use bytes::Bytes;
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! A whole import or export record: an [`Item`], and the namespace, list and stream that this released type has no field for.
+//! A whole import or export record: an [`Item`], and the namespace, list and stream that this type has no field for.
 //!
 //! ```text
 //!  {"key":"q","list":["a","b"]}                    appends, once per journal

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-/// Name and text of some built-in scenarios. The length is part of the released type, so [`built_in`] adds the others.
+/// Name and text of some built-in scenarios. [`built_in`] adds the others.
 pub const SHIPPED: [(&str, &str); 9] = [
     ("canonical", include_str!("../../scenarios/canonical.txt")),
     ("clocks", include_str!("../../scenarios/clocks.txt")),

@@ -1,4 +1,4 @@
-//! The scenario lines that the released [`Action`](super::schedule::Action) cannot express: the faults `bandwidth` and
+//! The scenario lines that [`Action`](super::schedule::Action) cannot express: the faults `bandwidth` and
 //! `slow-disk`, and the *neighbours*, which are large jobs that run beside the measured load.
 
 use std::time::Duration;

@@ -1,7 +1,6 @@
 //! The options `SERIAL`, `MAXAGE`, `SESSION` and `FALLBACK`, and the state that a connection keeps for them.
 //!
-//! The released `Session` and `RequestOptions` cannot gain fields, so these types travel beside them. The plain commands
-//! of a connection that has never used the options take none of this module's locks.
+//! The plain commands of a connection that has never used the options take none of this module's locks.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -22,7 +22,7 @@ pub(super) struct Findings {
     pub evidence: Evidence,
     /// True once a request may have settled for its fallback level.
     pub has_settled: bool,
-    /// The errors that stand for a [`TermsError`] in a released [`Response`], each with that cause.
+    /// The errors that stand for a [`TermsError`] in a [`Response`], each with that cause.
     causes: Vec<(ErrorReply, TermsError)>,
 }
 

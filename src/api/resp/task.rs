@@ -1,6 +1,6 @@
 //! The work of one command. A connection, a transaction and a script all start a command by building its [`Task`].
 //!
-//! Most commands only have a [`Plan`]. The released plan cannot express the others, so the command table names a
+//! Most commands only have a [`Plan`]. A plan cannot express the others, so the command table names a
 //! [`Builder`] for each of those, which runs once the command's handler has accepted the arguments.
 
 use std::time::Duration;

@@ -29,7 +29,7 @@ use crate::target::{Commands, Refusal, Reply};
 use crate::{check, lock};
 
 pub const NAMES: [&str; 3] = ["locks", "queues", "conflicts"];
-/// [`NAMES`], whose length is part of its released type, and the other workloads of this module.
+/// [`NAMES`] and the other workloads of this module.
 pub(crate) const ALL_NAMES: [&str; 4] = [NAMES[0], NAMES[1], NAMES[2], "transactions"];
 /// The load ends after this many operations, because the models keep up to 20 bytes for each.
 const OPERATIONS_MAX: u32 = 50_000_000;

@@ -51,7 +51,7 @@ pub(super) const fn barrier(command: Command) -> Command {
     Command { barrier: true, ..command }
 }
 
-/// Returns the plan of a command whose work only its [`Task`] expresses. Only a caller of the released handler sees it.
+/// Returns the plan of a command whose work only its [`Task`] expresses. The task takes its place.
 pub(super) fn only_as_task(call: &Call<'_>) -> Plan {
     Plan::Now(Frame::error(format!("ERR {} runs only on a connection", call.name.to_ascii_uppercase())))
 }
