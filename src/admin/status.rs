@@ -98,7 +98,7 @@ impl ClusterStatus {
         reported.iter().filter(|(_, layout)| *layout != usual).map(|(name, _)| (*name, one)).collect()
     }
 
-    /// Returns a sentence that says what a new cluster waits for, or `None` if the cluster will not finalize itself.
+    /// Returns a sentence that says what a new cluster waits for, or `None` if all its members have met.
     pub(crate) fn founding_note(&self) -> Option<String> {
         let mut statuses = self.nodes.iter().filter_map(|(_, status)| status.as_ref().ok()).peekable();
         statuses.peek()?;
@@ -121,23 +121,6 @@ impl ClusterStatus {
     pub fn behind(&self) -> Option<u64> {
         let known = |status: &&NodeStatus| status.unheard == 0;
         self.nodes.iter().map(|(_, status)| status.as_ref().ok().filter(known).map(backlog)).sum()
-    }
-
-    #[doc(hidden)]
-    pub async fn take(client: &Client, timeout: Duration) -> Self {
-        Self::poll(client, timeout).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `is_healthy`")]
-    pub fn is_well(&self) -> bool {
-        self.is_healthy()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `is_in_sync`")]
-    pub fn is_level(&self) -> bool {
-        self.is_in_sync()
     }
 }
 

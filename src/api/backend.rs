@@ -17,9 +17,7 @@ use crate::host::reply::{HungUp, Reply};
 use crate::host::stall_detector::Absence;
 use crate::node::availability::PartitionNodes;
 use crate::node::injected_bugs::InjectedBug;
-use crate::ring::capability::Capability;
 use crate::ring::layout::Layout;
-use crate::ring::record::{OUTCOMES_VERSION, PROVENANCE_VERSION};
 use crate::ring::view::View;
 use crate::wire::status::NodeStatus;
 
@@ -55,7 +53,6 @@ pub trait Backend: Clone + Send + Sync + 'static {
     fn scan(&self, scan: ScanRequest) -> impl Future<Output = Result<ScanPage, RequestError>> + Send;
 
     /// Returns the pages for `scans`, in the same order. A node asks each peer once per lane for all of them.
-    #[doc(hidden)]
     fn scan_round(&self, scans: Vec<ScanRequest>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>> {
         Box::pin(join_all(scans.into_iter().map(|scan| self.scan(scan))))
     }
@@ -88,63 +85,38 @@ pub trait Backend: Clone + Send + Sync + 'static {
     }
 
     /// Returns the node if this backend is a real one. A mock has no peers, so it lacks the features that need them.
-    #[doc(hidden)]
     fn as_handle(&self) -> Option<&Handle> {
         None
     }
 
     /// Returns the node if it is a member of a real or simulated cluster.
-    #[doc(hidden)]
     #[expect(private_interfaces, reason = "only this crate has members")]
     fn member(&self) -> Option<&dyn Member> {
         self.as_handle().map(Handle::as_member)
     }
 
     /// Like [`Backend::member`], even if requests must not bypass this backend.
-    #[doc(hidden)]
     #[expect(private_interfaces, reason = "only this crate has members")]
     fn node(&self) -> Option<&dyn Member> {
         self.member()
     }
 
     /// Returns true if the requests run under the locks of a transaction or script.
-    #[doc(hidden)]
     fn holds_keys(&self) -> bool {
         false
     }
 
     /// Returns the node's access rules. A mock has only the user `default`, with every right.
-    #[doc(hidden)]
     fn access(&self) -> Access {
         self.as_handle().map_or_else(|| Access::standalone(&[]), |node| node.access().clone())
     }
 
-    /// See [`StepExecutor::stores_replies`].
-    #[doc(hidden)]
-    fn stores_replies(&self) -> bool {
-        self.member().is_some_and(|node| node.view().has(Capability::StoredReplies))
-    }
-
-    /// Returns true if every member knows the operations of cluster version 8.
-    #[doc(hidden)]
-    fn has_version_8(&self) -> bool {
-        self.member().is_some_and(|node| node.view().version() >= OUTCOMES_VERSION)
-    }
-
-    /// Returns true if every member knows the operations and scans of cluster version 9.
-    #[doc(hidden)]
-    fn has_version_9(&self) -> bool {
-        self.member().is_some_and(|node| node.view().version() >= PROVENANCE_VERSION)
-    }
-
     /// Returns true if this backend runs the writes to `key` as serial commands.
-    #[doc(hidden)]
     fn is_serial(&self, key: &Key) -> bool {
         self.member().is_some_and(|node| node.is_serial(key))
     }
 
     /// Returns the consistency of a request for `asked` on `key`, after the key's policy has completed it.
-    #[doc(hidden)]
     fn consistency_of(&self, key: &Key, asked: Consistency) -> Consistency {
         self.member().map_or(asked, |node| node.levels_of(key, asked, Default::default()).0)
     }
@@ -161,19 +133,6 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// Returns 64 random bits.
     fn random_u64(&self) -> u64;
 }
-
-/// Asks a backend for a capability. The released methods of [`Backend`] can name only whole versions.
-pub(crate) trait Capabilities: Backend {
-    fn has(&self, capability: Capability) -> bool {
-        match capability.version() {
-            OUTCOMES_VERSION => self.has_version_8(),
-            PROVENANCE_VERSION => self.has_version_9(),
-            _ => self.member().is_some_and(|node| node.view().has(capability)),
-        }
-    }
-}
-
-impl<B: Backend> Capabilities for B {}
 
 /// Adapts a backend to [`StepExecutor`] for one client: submits the client's requests, including each step of a paged
 /// delete, and reports whether the client has disconnected.
@@ -193,14 +152,6 @@ impl<B: Backend> StepExecutor for Through<'_, B> {
 
     fn is_given_up(&self) -> bool {
         self.hung_up.has_begun()
-    }
-
-    fn stores_replies(&self) -> bool {
-        self.door.stores_replies()
-    }
-
-    fn spares_entries(&self) -> bool {
-        self.door.has(Capability::Provenance)
     }
 }
 
@@ -317,7 +268,3 @@ pub(crate) fn nodes_of(backend: &impl Backend, partition: Partition) -> Partitio
         fallbacks: view.map(|view| view.stand_ins(partition).collect()),
     }
 }
-
-// Names used by the first release.
-#[doc(hidden)]
-pub use self::Backend as Door;

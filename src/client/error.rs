@@ -3,10 +3,10 @@
 use thiserror::Error;
 
 use crate::data::consistency::Receipt;
-use crate::data::failure::{ErrorKind, Failure, Invalid};
+use crate::data::failure::{ErrorKind, Failure};
 use crate::data::id::OpId;
 use crate::data::op::{Outcome, RequestError, Response};
-use crate::wire::client::ServerMessage;
+use crate::wire::client::ServerFrame;
 
 /// The reason why a call failed. [`ClientError::outcome`] says whether a write may still have been applied.
 #[derive(Debug, Error)]
@@ -140,19 +140,6 @@ impl ClientError {
         self.refusal().map(Failure::of)
     }
 
-    /// Returns true if a call on a list, a sorted set or a HyperLogLog failed because the cluster is older than that type. A
-    /// node that cannot decode the operation reports it as malformed, or as a write with a bad context.
-    pub(crate) fn is_unknown_type(&self) -> bool {
-        matches!(
-            self.failure(),
-            Some(
-                Failure::NotFinalized(_)
-                    | Failure::Invalid(Invalid::Malformed)
-                    | Failure::Request(RequestError::BadContext)
-            )
-        )
-    }
-
     /// Returns true if the same call may succeed later.
     pub fn retryable(&self) -> bool {
         match self {
@@ -170,21 +157,23 @@ pub(super) fn refused(error: RequestError) -> ClientError {
 }
 
 /// Returns the error for the message `got`, which arrived in place of the `wanted` one.
-pub(super) fn unexpected(wanted: &'static str, got: &ServerMessage) -> ClientError {
+pub(super) fn unexpected(wanted: &'static str, got: &ServerFrame) -> ClientError {
     let kind = match got {
         // A node refuses in this form the messages whose own replies cannot carry an error.
-        ServerMessage::Response { response: Response { result: Err(error), .. }, .. }
+        ServerFrame::Response { response: Response { result: Err(error), .. }, .. }
             if error.outcome() == Outcome::NotApplied =>
         {
             return refused(error.clone());
         }
-        ServerMessage::Response { .. } => "a response",
-        ServerMessage::ScanPage { .. } => "a page of a scan",
-        ServerMessage::Where { .. } => "a key location",
-        ServerMessage::Status { .. } => "a status",
-        ServerMessage::Explained { .. } => "an explanation",
-        ServerMessage::Layout { .. } => "a layout",
-        ServerMessage::Fault { .. } => "a fault status",
+        ServerFrame::Response { .. } => "a response",
+        ServerFrame::ScanPage { .. } => "a page of a scan",
+        ServerFrame::Where { .. } => "a key location",
+        ServerFrame::Status { .. } => "a status",
+        ServerFrame::Explained { .. } => "an explanation",
+        ServerFrame::Layout { .. } => "a layout",
+        ServerFrame::Fault { .. } => "a fault status",
+        ServerFrame::Changes { .. } => "a page of the change feed",
+        ServerFrame::Admin { .. } => "the reply to an admin request",
     };
     ClientError::UnexpectedReply { wanted, got: kind.into() }
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 use super::Survey;
 use crate::admin::format;
 use crate::data::collect::CollectTree;
-use crate::ring::capability::Capability;
 use crate::ring::layout::Member;
 use crate::ring::record::{Phase, Record};
 
@@ -45,9 +44,7 @@ impl ChangeProgress {
         let has_layout = |own: &Record| own.is_stable() && own.layout == record.layout;
         let is_done = |member: &Member| current(member).is_some_and(|status| status.is_done);
         // The members list one that is down as absent within moments, so no operator needs to act on it.
-        let will_be_absent = |member: &Member| {
-            record.has(Capability::Absences) && record.may_be_absent(member.id) && survey.status(member).is_none()
-        };
+        let will_be_absent = |member: &Member| record.may_be_absent(member.id) && survey.status(member).is_none();
         let is_absent = |member: &Member| record.is_absent(member.id) || will_be_absent(member);
         let skipped = record.active().filter(|member| is_absent(member) && !is_done(member));
         let needed = record.indispensable(&skipped.map(|member| member.id).collect_tree());
@@ -135,7 +132,7 @@ mod tests {
 
     /// Returns the successive cluster records while `b` and `c` join `a`, from the copy phase to the change's end.
     fn records() -> Vec<Record> {
-        let before = Record::first(layout(3, &["a"])).after(&Command::Finalize, |_| true).expect("allowed");
+        let before = Record::first(layout(3, &["a"])).successor();
         let next = Layout { members: layout(3, &["a", "b", "c"]).members, ..before.layout.successor() };
         std::iter::successors(before.after(&Command::Apply(next), |_| true).ok(), Record::advanced).collect()
     }
@@ -149,10 +146,10 @@ mod tests {
     }
 
     #[test]
-    fn a_new_cluster_version_is_no_layout_change() {
+    fn a_new_epoch_alone_is_no_layout_change() {
         let first = Record::first(layout(3, &["a", "b"]));
-        let finalized = first.after(&Command::Finalize, |_| true).expect("allowed");
-        let survey = with_late_member(&finalized, &first);
+        let agreed = first.successor();
+        let survey = with_late_member(&agreed, &first);
         assert!(survey.has_late_members());
         assert_eq!(ChangeProgress::of(&survey), None);
     }

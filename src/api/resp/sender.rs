@@ -22,7 +22,7 @@ pub(super) struct Findings {
     pub evidence: Evidence,
     /// True once a request may have settled for its fallback level.
     pub has_settled: bool,
-    /// The errors that stand for a [`TermsError`] in a released [`Response`], each with that cause.
+    /// The errors that stand for a [`TermsError`] in a [`Response`], each with that cause.
     causes: Vec<(ErrorReply, TermsError)>,
 }
 
@@ -69,7 +69,7 @@ impl Sender {
                 (response, proof)
             }
             None if terms == Terms::default() => (self.backend.submit(request, hung_up).await, None),
-            None => (refused(TermsError::NotFinalized.into()), None),
+            None => (refused(TermsError::without_cluster().into()), None),
         };
         let Some(Proof { position, age_ms, session: received, error: cause, .. }) = proof else {
             return (response, None);

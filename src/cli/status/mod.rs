@@ -21,8 +21,6 @@ pub(super) use self::versions::Versions;
 use super::args::{AwaitedState, ConnectArgs, StatusArgs};
 use super::{CliError, connect, emit, exit_code, render};
 use crate::admin::ClusterStatus;
-#[doc(hidden)]
-pub use crate::admin::ClusterStatus as Census;
 use crate::admin::layout::awaited_members;
 use crate::admin::sync_barrier::SyncBarrier;
 use crate::client::{Client, ClientError};
@@ -39,16 +37,9 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(1_500);
 const QUIET_WAIT: Duration = Duration::from_secs(2);
 
 /// Prints the cluster's status. With `--wait`, first polls until the cluster reaches the requested state.
-pub async fn run(args: StatusArgs) -> Result<ExitCode, CliError> {
-    run_as_given(connect::discovered(&args.connect), args.wait.map(AwaitedState::from), &[]).await
-}
-
-/// Like [`run`], with the seeds as given. `except` names the members that `--wait caught-up` does not wait for.
-pub(super) async fn run_as_given(
-    args: ConnectArgs,
-    awaited: Option<AwaitedState>,
-    except: &[String],
-) -> Result<ExitCode, CliError> {
+pub(super) async fn run(args: StatusArgs) -> Result<ExitCode, CliError> {
+    let StatusArgs { connect: args, wait: awaited, except } = args;
+    let except = &except[..];
     if !except.is_empty() && awaited != Some(AwaitedState::CaughtUp) {
         return Err(CliError::usage("--except needs --wait caught-up, because the other states need every member"));
     }
@@ -130,9 +121,7 @@ async fn wait(
             AwaitedState::CaughtUp => cluster.has_caught_up_without(except),
             AwaitedState::InSync | AwaitedState::Level => {
                 let passed = tokio::time::timeout(left.max(POLL_TIMEOUT), barrier.is_passed(&asker, &cluster)).await;
-                // A node of an earlier release refuses the barrier's questions unless the user may read every key. The
-                // wait then ends only when no node has a backlog.
-                let has_writes = passed.is_ok_and(|is_passed| is_passed) || barrier.is_refused && cluster.is_in_sync();
+                let has_writes = passed.is_ok_and(|is_passed| is_passed);
                 // A node yields until it has caught up. If all owners yield, the next one to stop has no successor.
                 has_writes && (matches!(state, AwaitedState::Level) || cluster.catching_up().is_empty())
             }

@@ -24,7 +24,6 @@ use super::peers::Peers;
 use crate::data::collect::CollectTree;
 use crate::data::id::{NodeId, hash64, mix64};
 use crate::data::op::Op;
-use crate::ring::capability::Capability;
 use crate::ring::view::View;
 use crate::wire::carriers::op::is_group_op;
 use crate::wire::frame::Class;
@@ -144,10 +143,6 @@ impl Table {
         peers.filter(|peer| self.member.as_ref().is_some_and(|(_, view)| view.is_up(*peer)))
     }
 
-    fn passes_wake_ups_on(&self) -> bool {
-        self.member.as_ref().is_none_or(|(_, view)| view.has(Capability::Interests))
-    }
-
     /// Begins a cycle at one of the nodes that wait for a key, so that the pushed elements are spread over the nodes.
     fn begin_cycle(&mut self, hash: u64) {
         self.quiet.remove(&hash);
@@ -235,18 +230,14 @@ impl Wakeups {
         let result = change(&mut table);
         let is_idle = table.lines.is_empty() && table.interested.is_empty() && table.quiet.is_empty();
         self.is_used.store(!is_idle, Ordering::SeqCst);
-        let (outbox, is_in_turn) = (std::mem::take(&mut table.outbox), table.passes_wake_ups_on());
+        let outbox = std::mem::take(&mut table.outbox);
         let broadcasts = std::mem::take(&mut table.broadcasts);
         drop(table);
         for (peer, hashes) in broadcasts {
             self.sender.iter().for_each(|send| send(peer, RelayMessage::Wake(hashes.clone())));
         }
         for (peer, wake_ups) in outbox {
-            let message = match is_in_turn {
-                true => RelayMessage::WakeInTurn(wake_ups),
-                false => RelayMessage::Wake(wake_ups.iter().map(|wake_up| wake_up.hash).collect()),
-            };
-            self.sender.iter().for_each(|send| send(peer, message.clone()));
+            self.sender.iter().for_each(|send| send(peer, RelayMessage::WakeInTurn(wake_ups.clone())));
         }
         result
     }
@@ -325,8 +316,7 @@ impl Wakeups {
         self.change(|table| wake_ups.iter().for_each(|wake_up| table.receive(*wake_up)));
     }
 
-    /// Wakes every `XREAD` of each written key, one reader of each of its groups, and one waiter for its elements. Nodes of
-    /// earlier releases pass no wake-up on, so until an upgrade is finalized, every waiting node gets its own.
+    /// Wakes every `XREAD` of each written key, one reader of each of its groups, and one waiter for its elements.
     pub(crate) fn record_writes(&self, hashes: &[u64], now_us: u64) {
         if !self.is_used() {
             return;
@@ -338,7 +328,7 @@ impl Wakeups {
                 for group in table.awaited_groups(hash) {
                     table.begin_cycle(group);
                 }
-                if table.passes_wake_ups_on() { table.begin_cycle(hash) } else { table.wake_every_node(hash) }
+                table.begin_cycle(hash);
             }
         });
     }

@@ -118,11 +118,11 @@ impl Deployment {
 }
 
 async fn check_tidewater(client: &Client) -> Outcome<()> {
-    // A serial read succeeds once the new cluster has finalized its version.
+    // A serial read succeeds once the new cluster is founded.
     for host in 0..HOSTS.len() {
         command(&resp_address(host), "TW.WITH SERIAL yes -- GET ready").await?;
     }
-    let status = ClusterStatus::take(client, Duration::from_secs(1)).await;
+    let status = ClusterStatus::poll(client, Duration::from_secs(1)).await;
     if status.is_in_sync() { Ok(()) } else { Err("the replicas are not in sync".into()) }
 }
 

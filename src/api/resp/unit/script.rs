@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
-use super::locks::{NEEDS_VERSION_7, has_multi_key_units};
 use super::order::{self, Leeway, Order, SESSION_OUTSIDE_POLICY, common_slot, cross_slot, has_policy};
 use super::runner::{HeldMessage, Isolation, Runner};
 use crate::api::backend::has_bug;
@@ -337,10 +336,6 @@ impl Runner {
             unit.route.fail(&refusal);
             return Err(refusal);
         }
-        if keys.iter().any(|key| invocation.declared.binary_search(key).is_err()) && !has_multi_key_units(&self.backend)
-        {
-            return Err(NEEDS_VERSION_7.into());
-        }
         let leeway = if is_read { Leeway::Read } else { Leeway::None };
         let order = order::decide(keys, |key| has_policy(&self.backend, key), guarantees, leeway)?;
         let is_first = !keys.is_empty() && std::mem::take(&mut invocation.is_undecided);
@@ -447,7 +442,7 @@ impl Runner {
             reply.blocking_recv().ok()
         };
         let mut thread = runtime::Thread::spawn(move || (lua::run(&job, call), permit).0);
-        let mut time_limit = pin!(runtime::sleep(Duration::from_millis(server.settings.units.script_timeout_ms)));
+        let mut time_limit = pin!(runtime::sleep(Duration::from_millis(server.options.script_timeout_ms)));
         let mut progress = Progress::default();
         let result = loop {
             thread.keep_in_step(|| !calls.is_empty());

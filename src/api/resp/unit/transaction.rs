@@ -180,7 +180,7 @@ impl Transaction {
         let steps = self.plan_steps(exec, guarantees.clone(), session, server, backend)?;
         guarantees.session = steps.iter().rev().find_map(|step| step.guarantees.session.clone()).or(guarantees.session);
         let (mut exec, keys, order) = Exec::new(steps, watches, guarantees, exec.terms, backend).map_err(discarded)?;
-        if keys.len() > 1 && order != Order::Serial && !server.settings.units.multi_key_transactions {
+        if keys.len() > 1 && order != Order::Serial && !server.options.multi_key_transactions {
             return Err(SEVERAL_KEYS.into());
         }
         exec.left_namespace = (selected != session.client.namespace()).then_some(selected);
@@ -315,7 +315,7 @@ pub(in crate::api::resp) fn single(
     }
     step.decide_order(backend)?;
     let is_movable = step.order == Order::Eventual && matches!(step.work, Work::Isolated(..));
-    let call = if is_movable { step.as_call(resolved, session, server, backend) } else { None };
+    let call = if is_movable { step.as_call(resolved, session, server) } else { None };
     match step.work {
         Work::Isolated(.., ref mut script) => *script = call,
         Work::Plan(Plan::Now(reply)) if returned_token.is_none() => return Ok(Dispatched::Reply(reply)),
