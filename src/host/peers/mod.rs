@@ -232,11 +232,6 @@ impl Peers {
         link.filter(|link| link.protocol().is_peer())
     }
 
-    /// Returns the protocol version of the link to a member, which is the newest one that both nodes support.
-    pub(super) fn link_version(&self, to: NodeId) -> Option<u16> {
-        Some(self.0.peer(to)?.current()?.protocol().version())
-    }
-
     /// Closes the links to members whose protocol version is below `version`, and refuses such links from now on.
     pub(super) fn refuse_peers_below(&self, version: u16) {
         self.0.endpoint.identity().refuse_peers_below(version);

@@ -42,19 +42,18 @@ impl Shard {
     ) -> Result<(), StoreError> {
         let Ok((decoded, action)) = Decoded::open(&request.op) else { return Ok(()) };
         let Some(Action::Bundle(bundle)) = action.as_deref() else {
-            return self.rehearse_op(now, request, &request.key, (&request.op, &decoded), overlay);
+            return self.rehearse_op(now, &request.key, (&request.op, &decoded), overlay);
         };
         // A script's commands are unknown, so only the strings and the first rows of its keys are read.
         let get = Op::Get;
         let ops = bundle.work.commands().iter().map(|command| &command.op).chain(std::iter::repeat(&get));
         let commands = bundle.work.keys().zip(ops);
-        all(commands.map(|(key, op)| self.rehearse_op(now, request, key, (op, &Decoded::new(op)), overlay)))
+        all(commands.map(|(key, op)| self.rehearse_op(now, key, (op, &Decoded::new(op)), overlay)))
     }
 
     fn rehearse_op(
         &mut self,
         now: Now,
-        request: &Request,
         key: &Key,
         (op, decoded): (&Op, &Decoded),
         overlay: &Overlay,

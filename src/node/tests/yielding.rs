@@ -9,7 +9,6 @@ use crate::data::terms::Terms;
 use crate::node::event::{ClientRequest, Event, News};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
-use crate::ring::view::View;
 use crate::wire::unit::{Action, Claim, Envelope, LockId};
 
 impl Cluster {

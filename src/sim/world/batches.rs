@@ -153,7 +153,7 @@ impl World {
         // because it cannot return an error.
         node.disk.take_error().map_or(Ok(()), Err)?;
         let batch = overlay.into_batch();
-        self.check_step((at, lane), size, &batch, &out);
+        self.check_step(at, size, &batch, &out);
         Ok(Prepared { batch, out, facts, old_copies, epoch_before })
     }
 

@@ -136,7 +136,7 @@ impl World {
     }
 
     /// Checks the rows of a step, and keeps those that it has written in the cache.
-    pub(super) fn check_step(&mut self, (at, lane): (usize, usize), size: StepSize, batch: &Batch, out: &Effects) {
+    pub(super) fn check_step(&mut self, at: usize, size: StepSize, batch: &Batch, out: &Effects) {
         let (cache, mut written) = (self.nodes[at].cold.cache.get_mut(), 0);
         for op in batch {
             if let Op::Put { space, key, .. } | Op::Delete { space, key } = op {

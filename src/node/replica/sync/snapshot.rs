@@ -77,14 +77,6 @@ impl Head {
         }))
     }
 
-    /// Returns a test value in which adjacent fields differ, so that reordering the fields changes its encoding.
-    #[cfg(test)]
-    pub(crate) fn sample(seen: Context) -> Self {
-        let [newest, promised, agreed, dropped] = [21, 22, 23, 24].map(Hlc);
-        let (dead, mixed) = (seen.cloud().take(1).collect(), TypeFilter::default());
-        Self { seen, dead, newest, promised, agreed, dropped, retries: true, ends: false, counted: true, mixed }
-    }
-
     pub(crate) fn encode(&self) -> Bytes {
         codec::encode_v7(self)
     }
