@@ -35,13 +35,8 @@ pub struct Log {
 }
 
 impl Log {
-    /// Installs the logger and a panic hook. `RUST_LOG` overrides `filter`.
-    pub fn start(filter: &str) -> Result<Self, CliError> {
-        Self::start_as(filter, LogFormat::Text)
-    }
-
-    /// Like [`Log::start`], with a choice of format.
-    pub(super) fn start_as(configured: &str, format: LogFormat) -> Result<Self, CliError> {
+    /// Installs the logger and a panic hook. `RUST_LOG` overrides the `configured` filter.
+    pub(super) fn start(configured: &str, format: LogFormat) -> Result<Self, CliError> {
         let text = effective_filter(configured);
         let filter = EnvFilter::try_new(&text).map_err(|error| match text == configured {
             true => CliError::usage(format!("log.filter: {error}")),

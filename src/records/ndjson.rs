@@ -32,10 +32,11 @@ use serde_json::{Map, Value};
 
 use super::json::{bytes_of_json, json_bytes};
 use super::ndjson_types::{Stored, score, sketch};
+#[cfg(test)]
 use super::record::Record;
 use crate::data::decimal::Decimal;
 use crate::data::id::Namespace;
-use crate::data::op::{Condition, DeadlineCondition, Kind, Op, SetExpiry};
+use crate::data::op::{Condition, DeadlineCondition, Op, SetExpiry};
 use crate::data::types::{RESERVED, RESERVED_NAME, Type};
 
 /// The maximum number of members or fields in one write request. `CHUNK_BYTES` limits their total size.
@@ -104,15 +105,10 @@ pub struct Step {
 }
 
 impl Item {
-    /// Parses one JSON record. The error message names the invalid field and the accepted forms. An item has no
-    /// namespace, list or stream, so a record with a list, with a stream or with a namespace other than 0 is an error.
+    /// Parses one JSON record, and returns its item.
+    #[cfg(test)]
     pub fn parse(line: &str) -> Result<Self, String> {
-        match Record::parse(line)? {
-            Record { list: Some(_), .. } => Err("list: only `tidewater import` reads lists".into()),
-            Record { stream: Some(_), .. } => Err("stream: only `tidewater import` reads streams".into()),
-            Record { namespace: None | Some(Namespace(0)), item, .. } => Ok(item),
-            _ => Err("db: only `tidewater import` reads records of other databases than 0".into()),
-        }
+        Record::parse(line).map(|record| record.item)
     }
 
     /// Reads the fields of a record, except for its namespace, its list and its stream.
@@ -152,6 +148,7 @@ impl Item {
     }
 
     /// Serialises the record as one line of JSON, without a line terminator.
+    #[cfg(test)]
     pub fn line(&self) -> String {
         Value::Object(self.fields(Namespace::default())).to_string()
     }
@@ -213,11 +210,6 @@ impl Item {
     }
 
     /// Returns true if the record can be added to a key that holds a value of type `kind`.
-    pub fn fits(&self, kind: Kind) -> bool {
-        self.fits_type(kind.into())
-    }
-
-    /// Like [`Item::fits`], for any type.
     pub(crate) fn fits_type(&self, kind: Type) -> bool {
         self.mixes || self.parts.iter().all(|part| part.kind() == kind)
     }
@@ -272,15 +264,6 @@ impl Item {
 }
 
 impl Part {
-    /// Returns true for a set, hash, sorted set or sibling list with no elements.
-    pub fn is_empty(&self) -> bool {
-        match self {
-            Part::Set(items) | Part::Siblings(items) => items.is_empty(),
-            Part::Hash(pairs) => pairs.is_empty(),
-            Part::String(_) | Part::Counter(_) | Part::Flag(_) => false,
-        }
-    }
-
     /// The type of a key that holds this value.
     fn kind(&self) -> Type {
         match self {
@@ -472,11 +455,11 @@ mod tests {
 
     #[test]
     fn record_fits_only_its_own_type() {
-        let fits = |line: &str, kind| Item::parse(line).expect(line).fits(kind);
-        assert!(fits(r#"{"key":"a","counter":5}"#, Kind::String));
-        assert!(fits(r#"{"key":"a","set":["x"]}"#, Kind::Set));
-        assert!(!fits(r#"{"key":"a","set":["x"]}"#, Kind::String));
-        assert!(!fits(r#"{"key":"a","set":["x"],"mixes":false}"#, Kind::String));
+        let fits = |line: &str, kind| Item::parse(line).expect(line).fits_type(kind);
+        assert!(fits(r#"{"key":"a","counter":5}"#, Type::String));
+        assert!(fits(r#"{"key":"a","set":["x"]}"#, Type::Set));
+        assert!(!fits(r#"{"key":"a","set":["x"]}"#, Type::String));
+        assert!(!fits(r#"{"key":"a","set":["x"],"mixes":false}"#, Type::String));
     }
 
     #[test]
@@ -484,7 +467,10 @@ mod tests {
         let mixes = |line: &str| {
             let item = Item::parse(line).expect(line);
             let steps = item.steps(None);
-            assert!(steps.iter().all(|step| step.mixes == item.mixes) && item.fits(Kind::Hash) == item.mixes, "{line}");
+            assert!(
+                steps.iter().all(|step| step.mixes == item.mixes) && item.fits_type(Type::Hash) == item.mixes,
+                "{line}"
+            );
             item.mixes
         };
         assert!(mixes(r#"{"key":"a","set":["x"],"mixes":true}"#));

@@ -284,11 +284,12 @@ mod tests {
         let (before, after) = (zoned(3, &["n11", "n21", "n31", "n41"]), zoned(3, &["n11", "n21", "n31", "n41", "n51"]));
         let sizes = (0..64).map(|partition| (Partition(partition), 1_000)).collect();
         let full = before.members.iter().map(|member| (member.id, 0)).collect();
-        let refusals = |version| {
-            let record = Record { version, ..Record::first(before.clone()) };
-            LayoutPlan::new(&record, after.clone(), &sizes, &full).disk_errors().count()
-        };
-        assert_eq!((refusals(9) > 0, refusals(10)), (true, 0));
+        let plan = LayoutPlan::new(&Record::first(before), after, &sizes, &full);
+        assert!(
+            plan.nodes.iter().any(|node| node.before.is_some() && node.bytes_received > 0),
+            "a full member receives data"
+        );
+        assert_eq!(plan.disk_errors().count(), 0);
     }
 
     #[test]

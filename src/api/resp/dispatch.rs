@@ -28,12 +28,6 @@ const IF_EQUAL_NEEDS_SERIAL: &str = "ERR IFEQ needs TW.WITH SERIAL yes or a seri
 const MSETNX_NEEDS_SERIAL: &str = "ERR MSETNX is not supported: its keys live on different nodes and cannot be changed \
     in one step, unless they share a hash tag and have TW.WITH SERIAL yes or a serial policy";
 
-/// A command's execution plan and the options for its requests.
-pub struct Prepared {
-    pub plan: Plan,
-    pub terms: RequestOptions,
-}
-
 /// A command that has been looked up and stripped of its `TW.WITH` and `TW.ID` prefixes, but not yet run.
 #[derive(Clone)]
 pub struct Resolved {
@@ -221,24 +215,6 @@ pub(super) fn resolve_with(
     }
 }
 
-/// Checks the user's rights, and runs the command's handler to build its plan. Handlers change session state here, so
-/// changes happen in command order. A command with `SERIAL`, `MAXAGE`, `SESSION` or `FALLBACK` is refused, because a plan
-/// cannot carry those options.
-pub fn prepare(
-    resolved: Resolved,
-    session: &mut Session,
-    server: &Server,
-    facts: &dyn NodeInfo,
-) -> Result<Prepared, Refusal> {
-    let inherits = resolved.uses_keys() && session.client.state.guarantees.is_used();
-    if inherits || resolved.has_terms() || resolved.command.has(SERIAL_ONLY) {
-        return Err(tidewater::NEEDS_CONNECTION.into());
-    }
-    let prepared = plan(&resolved, session, server, facts).map_err(|error| error.text);
-    drop(access::take_deferred(&session.client));
-    prepared
-}
-
 /// Checks the user's rights, and builds a command's task. The caller applies the command's guarantees.
 #[inline]
 pub(super) fn task(
@@ -247,12 +223,11 @@ pub(super) fn task(
     server: &Server,
     facts: &dyn NodeInfo,
 ) -> Result<(Task, RequestOptions), ErrorReply> {
-    let Prepared { plan, terms } = match plan(resolved, session, server, facts) {
-        Ok(prepared) => prepared,
+    let terms = resolved.terms;
+    let plan = match plan(resolved, session, server, facts) {
+        Ok(plan) => plan,
         Err(error) => {
-            return access::take_deferred(&session.client)
-                .map(|work| (Task::Deferred(work), resolved.terms))
-                .ok_or(error);
+            return access::take_deferred(&session.client).map(|work| (Task::Deferred(work), terms)).ok_or(error);
         }
     };
     let Some(build) = commands::builder(resolved.place) else { return Ok((Task::Plan(plan), terms)) };
@@ -260,13 +235,9 @@ pub(super) fn task(
     Ok((build(&Call { name, arguments, is_named, session, server, facts }, plan)?, terms))
 }
 
-/// Runs a command's handler, and checks its plan against the user's rights and the size limits.
-fn plan(
-    resolved: &Resolved,
-    session: &mut Session,
-    server: &Server,
-    facts: &dyn NodeInfo,
-) -> Result<Prepared, ErrorReply> {
+/// Runs a command's handler, and checks its plan against the user's rights and the size limits. Handlers change session
+/// state here, so changes happen in command order.
+fn plan(resolved: &Resolved, session: &mut Session, server: &Server, facts: &dyn NodeInfo) -> Result<Plan, ErrorReply> {
     let Resolved { command, place, ref arguments, offset, terms, oversize, .. } = *resolved;
     session.client.command.store(place, Ordering::Relaxed);
     let restricted = access::check_command(command, &arguments[offset..], session, server)?;
@@ -285,7 +256,7 @@ fn plan(
     access::audit(command, arguments, &session.client);
     plan.check(server.options.key_size_max, server.options.value_size_max)?;
     let namespace = session.client.namespace();
-    Ok(Prepared { plan: namespace::apply(command.name, plan, namespace), terms })
+    Ok(namespace::apply(command.name, plan, namespace))
 }
 
 /// Runs the handler of a command again, whose first plan has passed all checks. The keys are in the default namespace.

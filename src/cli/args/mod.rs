@@ -223,11 +223,6 @@ impl ReadArgs {
 }
 
 impl ConsistencyArgs {
-    /// Converts the read and write flags to a [`Consistency`], filling in defaults.
-    pub fn consistency(&self) -> Consistency {
-        self.choices().consistency(Consistency::default())
-    }
-
     /// Returns the options that the flags name.
     pub(super) fn choices(&self) -> Choices {
         Choices {
@@ -498,7 +493,7 @@ mod tests {
     fn consistency_is_read_with_its_defaults() {
         let cli = parse("tidewater get k --read one --durable quorum --zones 2 --owners").expect("fine");
         let Verb::Keys(verb) = cli.verb else { panic!("get is about a key") };
-        let chosen = verb.request().consistency.consistency();
+        let chosen = verb.request().consistency.choices().consistency(Consistency::default());
         assert_eq!(chosen.read, Level::Count(1));
         assert_eq!(chosen.write, Level::Quorum);
         assert_eq!(chosen.durable, Some(Level::Quorum));

@@ -179,7 +179,7 @@ impl Session {
     }
 
     async fn finalize(&self, survey: &Survey, yes: bool) -> Result<(), Failure> {
-        survey.check_founded()?;
+        survey.check_started()?;
         let is_needed = !survey.record.reflects(&Command::Finalize);
         if is_needed {
             survey.check_upgraded()?;

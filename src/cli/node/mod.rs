@@ -75,7 +75,7 @@ pub fn run(mut args: NodeArgs) -> Result<ExitCode, CliError> {
     if args.probe {
         return super::block_on(1, RUNTIME_SHUTDOWN_WAIT, Box::pin(probe::run(&loaded.config)));
     }
-    let log = Log::start_as(&loaded.config.log.filter, extra.log_format)?;
+    let log = Log::start(&loaded.config.log.filter, extra.log_format)?;
     let source = SettingsSource { file: args.config, environment, overrides: args.overrides };
     let ending = run_to_the_end(loaded, extra, source);
     let restarts = matches!(ending, Ok(Ending::Restart));

@@ -15,7 +15,7 @@ mod types;
 
 use std::time::Duration;
 
-use crate::common::{Cluster, until};
+use crate::common::Cluster;
 
 const LONGEST: Duration = Duration::from_secs(400);
 

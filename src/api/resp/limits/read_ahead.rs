@@ -53,22 +53,8 @@ impl ReadAhead {
         Self { server, client, chunks: VecDeque::new(), ended: false, pause: None, rechecks: 0 }
     }
 
-    /// Reads from `stream` once if the buffer has capacity. Returns `Ready(Ok)` when the caller should poll again, and
-    /// an error if the buffer has been full for too long. After EOF it returns `Pending` without registering a waker,
-    /// so the caller must also be polling a write.
-    pub fn poll_read<S: AsyncRead + Unpin>(
-        &mut self,
-        stream: &mut S,
-        context: &mut Context<'_>,
-    ) -> Poll<io::Result<()>> {
-        let account = Account::new(self.server.memory.clone());
-        Poll::Ready(match ready!(self.poll_fill(stream, context, &account))? {
-            Filled::Read(_) => Ok(()),
-            Filled::Overflow => Err(io::ErrorKind::TimedOut.into()),
-        })
-    }
-
-    /// Like [`ReadAhead::poll_read`], for a connection that charges this buffer to `account`.
+    /// Reads from `stream` once if the buffer has capacity, and charges the bytes to `account`. After EOF it returns
+    /// `Pending` without registering a waker, so the caller must also be polling a write.
     pub(in crate::api::resp) fn poll_fill<S: AsyncRead + Unpin>(
         &mut self,
         stream: &mut S,

@@ -40,7 +40,6 @@ pub const COSTLY_PATTERN: &str =
     "ERR the pattern takes too long to match: use shorter parts between its stars, or filter on the client";
 pub const NO_SUCH_KEY: &str = "ERR no such key";
 pub const NO_AUTH: &str = "NOAUTH Authentication required.";
-pub const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 
 /// Ends the error of a write whose outcome is unknown.
 pub(super) const MAY_HAVE_HAPPENED: &str = "(it may have happened: read, or retry with the same TW.ID)";
