@@ -19,9 +19,8 @@ use crate::data::row::Row;
 use crate::node::membership::{Membership, SwimOptions};
 use crate::records::record::Record;
 use crate::transfer::from_redis::hyperloglog;
-use crate::wire::admin::{AdminReply, AdminRequest};
 use crate::wire::carriers::op::Decoded;
-use crate::wire::client::{ClientMessage, ClientMessageV7, ServerMessage, ServerMessageV7};
+use crate::wire::client::{ClientFrame, ServerFrame};
 use crate::wire::codec;
 use crate::wire::frame::FrameReader;
 use crate::wire::message::Body;
@@ -70,18 +69,14 @@ pub fn frames(input: &[u8]) {
 
 /// Decodes every kind of message, with the operations and log pages that messages contain in encoded form.
 pub fn messages(input: &[u8]) {
-    if let Some(ClientMessage::Request { request, .. }) = decode_stably::<ClientMessage>(input) {
+    if let Some(ClientFrame::Request { request, .. }) = decode_stably::<ClientFrame>(input) {
         let _ = (Decoded::open(&request.op), request.op.payload_bytes());
     }
-    decode_stably::<ServerMessage>(input);
+    decode_stably::<ServerFrame>(input);
     if let Some(Body::PullReply { entries, .. }) = decode_stably::<Body>(input) {
         entries.unpack();
     }
     let _ = PeerFrame::decode_shared(&input.to_vec().into(), BYTES_MAX).map(PeerFrame::into_batch);
-    let _ = codec::decode_v6::<AdminRequest>(input, BYTES_MAX);
-    let _ = codec::decode_v6::<AdminReply>(input, BYTES_MAX);
-    let _ = codec::decode_v7::<ClientMessageV7>(input, BYTES_MAX);
-    let _ = codec::decode_v7::<ServerMessageV7>(input, BYTES_MAX);
 }
 
 /// Passes a datagram to the failure detector, and then runs the detector's timers.
@@ -129,8 +124,8 @@ pub fn acl(input: &[u8]) {
 
 /// Decodes a value. If that succeeds, encoding the value must give bytes that decode to the same value.
 fn decode_stably<T: Serialize + DeserializeOwned + PartialEq + Debug>(input: &[u8]) -> Option<T> {
-    let value: T = codec::decode(input, BYTES_MAX).ok()?;
-    assert_eq!(codec::decode::<T>(&codec::encode(&value), 2 * BYTES_MAX).as_ref(), Ok(&value));
+    let value: T = codec::decode_message(input, BYTES_MAX).ok()?;
+    assert_eq!(codec::decode_message::<T>(&codec::encode_message(&value), 2 * BYTES_MAX).as_ref(), Ok(&value));
     Some(value)
 }
 

@@ -152,20 +152,3 @@ pub(crate) struct Fitness {
     pub serves: bool,
     pub yielding: Vec<NodeId>,
 }
-
-// Only the tests of `codec` and the fuzz targets use the following types.
-#[cfg(test)]
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub(crate) enum ClientMessage {
-    Request { ticket: u64, request: Request },
-}
-#[cfg(test)]
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub(crate) enum ServerMessage {
-    Response { ticket: u64, response: Response },
-}
-#[cfg(not(test))]
-#[allow(unused_imports, reason = "only the fuzz targets use them")]
-pub(crate) use {ClientFrame as ClientMessage, ServerFrame as ServerMessage};
-#[allow(unused_imports, reason = "only the fuzz targets use them")]
-pub(crate) use {ClientFrame as ClientMessageV7, ServerFrame as ServerMessageV7};

@@ -270,7 +270,7 @@ mod tests {
     use crate::data::decimal::Decimal;
     use crate::data::id::{NodeId, OpId};
     use crate::data::op::{Condition, Key, Op, Reply, Request, RequestError, Response, SetExpiry};
-    use crate::wire::client::{ClientMessage, ServerMessage};
+    use crate::wire::client::{ClientFrame, ServerFrame};
 
     const LIMIT: usize = 1 << 20;
 
@@ -295,10 +295,13 @@ mod tests {
         ]
     }
 
-    fn request() -> impl Strategy<Value = ClientMessage> {
+    fn request() -> impl Strategy<Value = ClientFrame> {
         (any::<u64>(), bytes(), op(), any::<[u8; 10]>(), any::<u64>()).prop_map(
-            |(ticket, key, op, random, timeout_us)| ClientMessage::Request {
+            |(ticket, key, op, random, timeout_us)| ClientFrame::Request {
                 ticket,
+                terms: None,
+                own: None,
+                lease_us: None,
                 request: Request {
                     consistency: Consistency { write: Level::Count(2), ..Consistency::default() },
                     timeout_us,
@@ -309,15 +312,17 @@ mod tests {
         )
     }
 
-    fn response() -> impl Strategy<Value = ServerMessage> {
+    fn response() -> impl Strategy<Value = ServerFrame> {
         let result = prop_oneof![
             bytes().prop_map(|value| Ok(Reply::Value(Some(value)))),
             prop::collection::vec(bytes(), 0..8).prop_map(|members| Ok(Reply::Members(members))),
             any::<i128>().prop_map(|number| Ok(Reply::Decimal(Decimal(number)))),
             ".*".prop_map(|text| Err(RequestError::Protocol(text))),
         ];
-        (any::<u64>(), result, any::<u64>()).prop_map(|(ticket, result, node)| ServerMessage::Response {
+        (any::<u64>(), result, any::<u64>()).prop_map(|(ticket, result, node)| ServerFrame::Response {
             ticket,
+            proof: None,
+            policy: None,
             response: Response {
                 result,
                 receipt: Receipt {
@@ -331,18 +336,18 @@ mod tests {
     proptest! {
         #[test]
         fn messages_round_trip(request in request(), response in response()) {
-            prop_assert_eq!(decode::<ClientMessage>(&encode(&request), LIMIT), Ok(request));
-            prop_assert_eq!(decode::<ServerMessage>(&encode(&response), LIMIT), Ok(response));
+            prop_assert_eq!(decode::<ClientFrame>(&encode(&request), LIMIT), Ok(request));
+            prop_assert_eq!(decode::<ServerFrame>(&encode(&response), LIMIT), Ok(response));
         }
 
         #[test]
         fn arbitrary_bytes_never_panic(mut noise in prop::collection::vec(any::<u8>(), 0..512)) {
-            let _ = decode::<ClientMessage>(&noise, LIMIT);
+            let _ = decode::<ClientFrame>(&noise, LIMIT);
             if let Some(first) = noise.first_mut() {
                 *first = PROTOCOL_VERSION;
             }
-            let _ = decode::<ClientMessage>(&noise, LIMIT);
-            let _ = decode::<ServerMessage>(&noise, LIMIT);
+            let _ = decode::<ClientFrame>(&noise, LIMIT);
+            let _ = decode::<ServerFrame>(&noise, LIMIT);
         }
 
         #[test]
@@ -352,21 +357,21 @@ mod tests {
             let mut bytes = encode(&request).to_vec();
             let at = at.index(bytes.len());
             bytes[at] ^= 1 << bit;
-            let _ = decode::<ClientMessage>(&bytes, LIMIT);
+            let _ = decode::<ClientFrame>(&bytes, LIMIT);
         }
 
         #[test]
         fn a_truncated_message_is_rejected(request in request(), cut in any::<prop::sample::Index>()) {
             let bytes = encode(&request);
             let cut = cut.index(bytes.len());
-            prop_assert!(decode::<ClientMessage>(&bytes[..cut], LIMIT).is_err());
+            prop_assert!(decode::<ClientFrame>(&bytes[..cut], LIMIT).is_err());
         }
 
         #[test]
         fn trailing_bytes_are_rejected(request in request(), extra in 1..9_usize) {
             let mut bytes = encode(&request).to_vec();
             bytes.resize(bytes.len() + extra, 0);
-            prop_assert_eq!(decode::<ClientMessage>(&bytes, LIMIT), Err(DecodeError::Trailing { left: extra }));
+            prop_assert_eq!(decode::<ClientFrame>(&bytes, LIMIT), Err(DecodeError::Trailing { left: extra }));
         }
     }
 

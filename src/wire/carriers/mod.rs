@@ -22,17 +22,13 @@
 //! | `scan` | the namespace of a key scan; `SCAN TYPE zset` | the top bytes of the limit; the top bit of the count |
 //! | `scan` | a result of the change feed | the only key of a `ScanPage` |
 //! | `probe` | a probe of a peer's health | `Body::AskTallied` without operation IDs |
-//! | `discovery` | a member has named RESP ports to a client | `Question::Subscribers` for no pattern |
-//! | `fault` | a bandwidth limit or a slow disk | `NetworkFault::Loss` above 100 % |
 //! | `error` | a denial, a feature that is not finalized, or invalid input | the text of `RequestError::BadConsistency` |
 //! | `signal` | a reason to repeat a request, or to send it to another node | the text of `RequestError::Overloaded` or `Timeout` |
 
 pub(crate) mod abridged;
 mod attempt;
-pub(crate) mod discovery;
 mod error;
 pub(crate) mod expired;
-pub(crate) mod fault;
 pub(crate) mod first_reply;
 pub(crate) mod group;
 pub(crate) mod holdings;
