@@ -22,7 +22,7 @@ pub(super) async fn depart(handle: &Handle, gossip: &GossipSender, peers: &Peers
         // A node whose store has failed has left already.
         while !gossip.is_closed() {
             // The lanes get a view just after it is published.
-            let yields = handle.view().asks_to_yield(handle.me());
+            let yields = handle.view().yields(handle.me());
             sleep(POLL).await;
             if yields && !handle.has_waiting_successors().await {
                 break;

@@ -135,7 +135,7 @@ pub async fn run(
         while let Some((to, datagram)) = membership.poll_transmit() {
             send_notices(&yielding, &peers, to);
             // SWIM tolerates lost datagrams.
-            let _ = peers.send_datagram(to, clock_sync::tell(clock::machine_wall_ms()));
+            let _ = peers.send_datagram(to, clock_sync::encode(clock::machine_wall_ms()));
             let _ = peers.send_datagram(to, datagram);
         }
         let now_us = clock::mono_us();
@@ -157,7 +157,7 @@ pub async fn run(
             Ok(None) => return,
             Ok(Some(GossipInput::Datagram { from, bytes })) => {
                 shared.attention.peer_seen(clock::boot_us());
-                match clock_sync::told(&bytes) {
+                match clock_sync::decode(&bytes) {
                     Some(wall_ms) => timekeeper.heard(from, wall_ms),
                     None if yielding.receive(now_us, from, &bytes) => {}
                     None => membership.handle_datagram(now_us, from, &bytes),

@@ -129,8 +129,6 @@ impl Clocks {
     }
 }
 
-pub(crate) use {decode as told, encode as tell};
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -18,7 +18,6 @@
 //! Only `table` uses the `hashring` crate, and only to sort the tokens.
 
 pub(crate) mod attendance;
-pub(crate) mod capability;
 pub(crate) mod circle;
 pub(crate) mod departures;
 pub(crate) mod lanes;

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::attendance::Attendance;
-use super::capability::Capability;
 use super::circle::Fallbacks;
 use super::layout::{Layout, Member};
 use super::policy::{self, Policy};
@@ -21,19 +20,6 @@ use crate::data::choices::{Choices, Rule};
 use crate::data::id::{NodeId, Partition, StoreId};
 use crate::data::notification::Notified;
 
-/// The cluster (protocol) version until the cluster is finalized. Nodes of the first release support only this version.
-pub(crate) const FIRST_VERSION: u16 = 5;
-/// The cluster version that adds the agreed cluster record, and with it layout changes, users, backups, transactions
-/// and sorted sets.
-pub(crate) const RECORD_VERSION: u16 = 6;
-/// The cluster version that adds snapshot transfers and encodes causal contexts as intervals.
-pub(crate) const SNAPSHOTS_VERSION: u16 = 7;
-/// The cluster version in which replies and stored replies say more about the command that they answer.
-pub(crate) const OUTCOMES_VERSION: u16 = 8;
-/// The cluster version in which entries record when they were written, and by which operation.
-pub(crate) const PROVENANCE_VERSION: u16 = 9;
-/// The cluster version in which an operation has one whole effect, although it has several attempts or several writes.
-pub(crate) const WHOLE_EFFECTS_VERSION: u16 = 10;
 /// The oldest cluster (protocol) version that this program supports. A release keeps the version of its predecessor, so
 /// that nodes can be upgraded one at a time.
 pub(crate) const OLDEST_VERSION: u16 = 11;
@@ -153,8 +139,10 @@ pub(crate) struct Transition {
 /// An operator's request to change the cluster's layout, policies or protocol version.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Command {
-    /// Raises the cluster version to [`LATEST_VERSION`].
-    Finalize,
+    /// Raises the cluster version to `version`, which every member must support.
+    Finalize {
+        version: u16,
+    },
     /// Starts the change to this layout, which must be the direct successor of the one that serves reads. If it differs
     /// only in addresses, it takes effect at once, also during another change.
     Apply(Layout),
@@ -182,7 +170,7 @@ pub(crate) enum Command {
 #[derive(Clone, PartialEq, Eq, Debug, Error, Serialize, Deserialize)]
 pub(crate) enum CommandError {
     #[error("this new cluster waits for a member, which `tidewater status` names; nothing was changed")]
-    NotFinalized,
+    AwaitsMembers,
     #[error("another layout change is in progress; wait for it, or run `tidewater layout abort`")]
     InProgress,
     #[error("the plan is stale: the layout is now version {current}; make a new plan")]
@@ -205,7 +193,7 @@ pub(crate) enum CommandError {
     DataLoss { name: String, partitions: u32 },
     #[error("these members are down: {}; start them, or evict them if they are lost", .0.join(", "))]
     MembersDown(Vec<String>),
-    #[error("these members are down or do not run a release that supports version {LATEST_VERSION}: {}", .0.join(", "))]
+    #[error("these members are down or do not run a release that supports the new version: {}", .0.join(", "))]
     NotUpgraded(Vec<String>),
     #[error("this node has no vote on the layout; ask a current member")]
     NotAVoter,
@@ -244,11 +232,6 @@ impl Record {
             attendance: Attendance::FULL,
             parts: Vec::new(),
         }
-    }
-
-    /// Returns true if the record's cluster version has `capability`.
-    pub(crate) fn has(&self, capability: Capability) -> bool {
-        capability.is_in(self.version)
     }
 
     pub(crate) fn standing(&self) -> Standing {
@@ -348,7 +331,7 @@ impl Record {
     /// Returns true if the record already reflects the command. A repeated command therefore succeeds.
     pub(crate) fn reflects(&self, command: &Command) -> bool {
         match command {
-            Command::Finalize => self.version >= LATEST_VERSION,
+            Command::Finalize { version } => self.version >= *version,
             Command::Apply(layout) => self.target() == layout || self.layout == *layout,
             Command::Abort { version } => self.target().version < *version,
             // A repeated eviction starts an aborted removal again.
@@ -374,9 +357,9 @@ impl Record {
     /// the new epoch, but keep the partitions that they have copied.
     pub(crate) fn after(&self, command: &Command, is_up: impl Fn(NodeId) -> bool) -> Result<Self, CommandError> {
         match command {
-            Command::Finalize if !self.is_stable() => Err(CommandError::InProgress),
-            Command::Finalize => Ok(Self { version: LATEST_VERSION, ..self.successor() }),
-            _ if !self.is_founded() => Err(CommandError::NotFinalized),
+            _ if !self.is_founded() => Err(CommandError::AwaitsMembers),
+            Command::Finalize { .. } if !self.is_stable() => Err(CommandError::InProgress),
+            Command::Finalize { version } => Ok(Self { version: *version, ..self.successor() }),
             Command::AddPolicy(policy) => self.with_policy(policy, Some(Rule::Serial)),
             Command::SetLevels(policy, choices) => self.with_policy(policy, Some(Rule::Levels(*choices))),
             Command::RemovePolicy(policy) => self.with_policy(policy, None),
@@ -635,7 +618,7 @@ pub(crate) mod tests {
     fn a_plan_applies_only_to_its_own_stable_cluster_whose_leavers_are_up() {
         let before = finalized(3, &["a", "b", "c"]);
         let (first, rival) = (apply(&before, &["a", "b", "c", "d"]), apply(&before, &["a", "b", "c", "e"]));
-        assert_eq!(Record::first(before.layout.clone()).after(&first, |_| true), Err(CommandError::NotFinalized));
+        assert_eq!(Record::first(before.layout.clone()).after(&first, |_| true), Err(CommandError::AwaitsMembers));
         let c_down = |node| node != NodeId::from_name("c");
         let refusal = Err(CommandError::MembersDown(vec!["c".into()]));
         assert_eq!(before.after(&apply(&before, &["a", "b", "d"]), c_down), refusal, "c would leave with its data");
@@ -649,8 +632,9 @@ pub(crate) mod tests {
     fn an_upgrade_is_finalized_only_between_changes() {
         let before = finalized(3, &["a", "b", "c"]);
         let steps = steps(before.after(&apply(&before, &["a", "b", "c", "d"]), |_| true).expect("all are up"));
-        assert_eq!(steps[0].after(&Command::Finalize, |_| true), Err(CommandError::InProgress));
-        assert_eq!(steps[6].after(&Command::Finalize, |_| true).map(|record| record.version), Ok(LATEST_VERSION));
+        let finalize = Command::Finalize { version: LATEST_VERSION + 1 };
+        assert_eq!(steps[0].after(&finalize, |_| true), Err(CommandError::InProgress));
+        assert_eq!(steps[6].after(&finalize, |_| true).map(|record| record.version), Ok(LATEST_VERSION + 1));
     }
 
     #[test]

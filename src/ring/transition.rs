@@ -12,7 +12,6 @@
 use std::sync::Arc;
 
 use super::attendance::Attendance;
-use super::capability::Capability;
 use super::circle::Fallbacks;
 use super::layout::{Layout, Member};
 use super::record::{LATEST_VERSION, Phase, Record};
@@ -143,12 +142,6 @@ impl View {
     /// Returns all policies, with the longest prefix first.
     pub(crate) fn policies(&self) -> &[Arc<KeyPolicy>] {
         &self.epoch.policies
-    }
-
-    /// Returns true if the cluster version has `capability`.
-    #[inline]
-    pub(crate) fn has(&self, capability: Capability) -> bool {
-        capability.is_in(self.epoch.version)
     }
 
     /// Returns the cluster version, which determines the messages and formats that a node may use.

@@ -49,7 +49,7 @@ impl View {
 
     /// Like [`View::new`], but of the agreed record of epoch 1. For tests and benchmarks.
     #[doc(hidden)]
-    pub fn at_latest_version(layout: Arc<Layout>) -> Self {
+    pub fn agreed(layout: Arc<Layout>) -> Self {
         Self::of_record(&Record::first(Arc::unwrap_or_clone(layout)).successor())
     }
 
@@ -116,15 +116,10 @@ impl View {
         view
     }
 
-    /// Returns true if `node` has announced that it yields, whether or not the cluster version honours that.
-    pub(crate) fn asks_to_yield(&self, node: NodeId) -> bool {
-        self.yielding.contains(&node)
-    }
-
     /// Returns true if `node` coordinates only what no other owner can, because it is catching up, stopping or slow.
     #[inline]
     pub(crate) fn yields(&self, node: NodeId) -> bool {
-        self.asks_to_yield(node)
+        self.yielding.contains(&node)
     }
 
     /// Returns the owners of a partition in the order in which they act as its first owner. Those that yield come last.

@@ -55,8 +55,6 @@ pub(crate) use damage::{DamageMarker, DamageSite, survives_restart};
 #[doc(hidden)]
 pub use engine_stats::EngineStats;
 pub use fail_stop::FailStop;
-#[doc(hidden)]
-pub use fail_stop::FailStop as Fenced;
 pub use folder::{DataFolder, FolderError, Start};
 pub(crate) use memory::Contents;
 pub use memory::MemoryStore;

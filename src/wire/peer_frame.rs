@@ -95,14 +95,6 @@ impl From<MessageBatch> for PeerFrame {
 }
 
 impl PeerFrame {
-    pub(crate) fn of(batch: MessageBatch, _version: u16) -> Self {
-        batch.into()
-    }
-
-    pub(crate) fn encode_for(&self, _version: u16) -> Bytes {
-        self.encode()
-    }
-
     /// Returns the messages between shards that the frame carries. Other frames give an empty batch.
     pub(crate) fn into_batch(self) -> MessageBatch {
         let (epoch, mut messages, parts) = match self {

@@ -130,7 +130,6 @@ fn row_keys_digests_frames_and_datagrams_keep_their_bytes() {
     record("hash64", &hash64(b"tidewater").to_be_bytes());
     record("node-id", &NodeId::from_name("n1").0.to_be_bytes());
     record("sibling-context", &context_token(&key, &[dot(7, 1), dot(8, 9)]));
-    record("context-digest", &Context::from_iter([dot(7, 1), dot(8, 9)]).digest().to_be_bytes());
     let row = Row::born(Put::Birth { life: generation }, dot(7, 2), &[dot(7, 1)]);
     record("read-digest", &packed::digest(&BTreeMap::from([(paths[9].clone(), row)])).to_be_bytes());
 

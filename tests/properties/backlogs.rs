@@ -34,7 +34,7 @@ fn check_offloading(is_up: bool) {
     let layout = layout(&["n1", "n2", "n3", "n4", "n5"], 3);
     let layout = Arc::new(Layout { partitions: 64, ..Layout::clone(&layout) });
     let [here, away, other] = [0, 1, 2].map(|at| layout.members[at].id);
-    let all = View::at_latest_version(layout.clone());
+    let all = View::agreed(layout.clone());
     let view = layout.members.iter().fold(all, |view, of| view.with_up(of.id, is_up || of.id != away));
     let theirs = |partition: &Partition| view.is_owner(*partition, away) && !view.is_owner(*partition, here);
     let partitions: Vec<Partition> = (0..layout.partitions).map(Partition).filter(theirs).collect();
@@ -103,7 +103,7 @@ fn check_offloading(is_up: bool) {
 fn the_lag_of_a_peer_that_has_not_reported_is_unknown() {
     let layout = layout(&["n1", "n2"], 2);
     let me = layout.members[0].id;
-    let (store, view) = (MemoryStore::default(), Arc::new(View::at_latest_version(layout.clone()).with_up(me, true)));
+    let (store, view) = (MemoryStore::default(), Arc::new(View::agreed(layout.clone()).with_up(me, true)));
     let start = |incarnation, store: &MemoryStore| {
         let mut turn = Overlay::new(store as &dyn Storage);
         Shard::start(ShardOptions::new(me), view.clone(), Incarnation(incarnation), START, &mut turn).unwrap()
@@ -126,7 +126,7 @@ fn the_log_is_bounded_when_a_live_owner_accepts_no_writes() {
     const LOG_ENTRIES_MAX: u64 = 10;
     let layout = layout(&["n1", "n2"], 2);
     let me = layout.members[0].id;
-    let (view, mut now) = (View::at_latest_version(layout).all_up(), START);
+    let (view, mut now) = (View::agreed(layout).all_up(), START);
     let options = ShardOptions { log_entries_max: LOG_ENTRIES_MAX, ..ShardOptions::new(me) };
     let mut node = node::start(options, view, 1, now);
     for (many, is_kept) in [(2 * LOG_ENTRIES_MAX, true), (2, false)] {

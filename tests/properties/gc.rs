@@ -29,7 +29,7 @@ struct Node {
 
 impl Node {
     fn new(collect_rest_us: u64, seed: u64) -> Self {
-        let view = View::at_latest_version(layout(&["n1"], 1)).all_up();
+        let view = View::agreed(layout(&["n1"], 1)).all_up();
         let (id, now) = (view.layout.members[0].id, START);
         let options =
             ShardOptions { settle_us: 100_000, collect_rest_us, op_id_window_ms: 2_000, ..ShardOptions::new(id) };

@@ -43,7 +43,7 @@ impl Node {
         let [quic, resp, http] = [1, 2, 3].map(|port| format!("127.0.0.1:{port}"));
         let members = vec![Member { id, name: "n1".into(), zone: "a".into(), weight: 1, quic, resp, http }];
         let layout = Layout { version: 1, parent: 0, replicas: 1, partitions: 1, members };
-        let view = Arc::new(View::at_latest_version(Arc::new(layout)).with_up(id, true));
+        let view = Arc::new(View::agreed(Arc::new(layout)).with_up(id, true));
         // Without the object cache, every read reaches the store.
         let options = ShardOptions { objects_bytes: 0, op_id_window_ms: 30_000, ..ShardOptions::new(id) };
         let now = Now { wall_ms: 1_800_000_000_000, mono_us: 10_000_000 };

@@ -149,7 +149,7 @@ fn layout(nodes: usize) -> Layout {
 
 fn placement(arguments: &Arguments, figures: &mut Vec<Figure>) {
     let key = b"user:0000012345".to_vec();
-    let view = View::at_latest_version(Arc::new(layout(9)));
+    let view = View::agreed(Arc::new(layout(9)));
     measure(arguments, figures, "placement: the partition of a key of 15 bytes", || {
         slot::partition(black_box(&key), 1024)
     });
@@ -224,7 +224,7 @@ struct Trio<S> {
 
 impl<S: Storage> Trio<S> {
     fn new(store: impl Fn() -> S) -> Self {
-        let view = Arc::new(View::at_latest_version(Arc::new(layout(3))).all_up());
+        let view = Arc::new(View::agreed(Arc::new(layout(3))).all_up());
         let now = Now { mono_us: 1_000_000, wall_ms: WALL_MS };
         let mut nodes = Vec::new();
         for (number, member) in view.layout.members.iter().enumerate() {

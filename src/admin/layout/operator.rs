@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{AskError, ChangeError, ChangeProgress, LayoutPlan, MemberEdit, Nodes, PlanHash, RecoveryPlan, Survey};
 use crate::net::entropy;
 use crate::ring::layout::{Layout, Member};
-use crate::ring::record::{Command, CommandError, Record, Transition};
+use crate::ring::record::{Command, CommandError, LATEST_VERSION, Record, Transition};
 use crate::wire::admin::{AdminReply, AdminRequest, ControlStatus};
 
 /// A node reports the outcome of a command within this time, even if it cannot reach a majority.
@@ -220,11 +220,11 @@ impl Operator {
 
     /// Raises the cluster version, unless it is the latest already.
     pub(crate) async fn finalize(&self, survey: &Survey) -> Result<(), ChangeError> {
-        if survey.record.reflects(&Command::Finalize) {
+        if survey.record.reflects(&Command::Finalize { version: LATEST_VERSION }) {
             return Ok(());
         }
         survey.check_upgraded()?;
-        self.run(survey, Command::Finalize).await
+        self.run(survey, Command::Finalize { version: LATEST_VERSION }).await
     }
 
     /// Sends `command` to the members that vote on the cluster record, one at a time, newest record first. Tries the
@@ -316,8 +316,8 @@ fn builds_on(serving: &Layout, planned: &Layout) -> bool {
 
 /// Returns true if a refused command changed nothing and may succeed at another member or on a later attempt.
 pub(super) fn may_pass(refusal: &CommandError) -> bool {
-    use CommandError::{Busy, MembersDown, NoMajority, NotAVoter, NotFinalized, NotUpgraded, StillUp};
-    matches!(refusal, Busy | NotAVoter | NoMajority | NotFinalized | NotUpgraded(_) | MembersDown(_) | StillUp(_))
+    use CommandError::{AwaitsMembers, Busy, MembersDown, NoMajority, NotAVoter, NotUpgraded, StillUp};
+    matches!(refusal, Busy | NotAVoter | NoMajority | AwaitsMembers | NotUpgraded(_) | MembersDown(_) | StillUp(_))
 }
 
 #[cfg(test)]

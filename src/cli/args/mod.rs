@@ -35,12 +35,11 @@ use crate::data::choices::{Choice, Choices};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::id::OpId;
 use crate::ring::record::LATEST_VERSION;
-use crate::storage::folder::LATEST_FORMAT;
+use crate::storage::folder::FORMAT;
 
 /// The `--version` text. It includes the store format and protocol versions, which determine how nodes can be upgraded.
-static VERSION: LazyLock<String> = LazyLock::new(|| {
-    format!("{} (store format {LATEST_FORMAT}, protocol {LATEST_VERSION})", env!("CARGO_PKG_VERSION"))
-});
+static VERSION: LazyLock<String> =
+    LazyLock::new(|| format!("{} (store format {FORMAT}, protocol {LATEST_VERSION})", env!("CARGO_PKG_VERSION")));
 
 /// The default of `--connect`: the first three nodes of `tidewater dev`.
 pub(super) const DEFAULT_SEEDS: &str = "127.0.0.1:9001,127.0.0.1:9002,127.0.0.1:9003";

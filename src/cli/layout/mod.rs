@@ -180,7 +180,7 @@ impl Session {
 
     async fn finalize(&self, survey: &Survey, yes: bool) -> Result<(), Failure> {
         survey.check_started()?;
-        let is_needed = !survey.record.reflects(&Command::Finalize);
+        let is_needed = !survey.record.reflects(&Command::Finalize { version: LATEST_VERSION });
         if is_needed {
             survey.check_upgraded()?;
             confirm("After finalizing, no node can go back to the previous release.", yes)?;

@@ -167,19 +167,9 @@ impl Context {
         other.intervals().for_each(|interval| self.insert_interval(interval));
     }
 
-    /// Returns a 128-bit hash that lets two replicas compare contexts without sending them. Its cost grows with the
-    /// number of dots that the version vector does not cover.
+    /// Returns a 128-bit hash that lets two replicas compare contexts without sending them.
     pub fn digest(&self) -> u128 {
-        self.digest_with(self.cloud().flat_map(|dot| [dot.incarnation.0, dot.counter]))
-    }
-
-    /// Like [`Context::digest`], but the cost grows with gaps, not dots. For a set without gaps, both hashes are equal.
-    pub(crate) fn digest_of_intervals(&self) -> u128 {
-        // No dot has the counter 0, so these words never equal those of `digest` for another set.
-        self.digest_with(self.after_gaps().flat_map(|one| [one.incarnation.0, 0, one.first, one.last]))
-    }
-
-    fn digest_with(&self, after_gaps: impl Iterator<Item = u64>) -> u128 {
+        let after_gaps = self.after_gaps().flat_map(|one| [one.incarnation.0, 0, one.first, one.last]);
         let vector = self.vector().flat_map(|(incarnation, upto)| [incarnation.0, upto]);
         let mut bytes =
             SmallVec::<[u8; 256]>::with_capacity(8 + 16 * self.clock.dots.len() + 32 * self.intervals.len());
@@ -309,7 +299,7 @@ mod tests {
             let below = set_left.iter().flat_map(|dot| (1..dot.counter).map(|counter| Dot { counter, ..*dot }));
             let gaps: BTreeSet<Dot> = below.filter(|dot| !set_left.contains(dot)).collect();
             prop_assert_eq!(one.gaps().flat_map(expand).collect::<BTreeSet<_>>(), gaps);
-            prop_assert_eq!(one.digest_of_intervals() == two.digest_of_intervals(), set_left == set_right);
+            prop_assert_eq!(one.digest() == two.digest(), set_left == set_right);
             prop_assert!(one.covers(&one.meet(&two)) && two.covers(&one.meet(&two)));
         }
     }

@@ -270,7 +270,7 @@ fn describe_layout(layout: &Layout) -> String {
 
 fn describe_command(command: &Command, record: &Record) -> String {
     match command {
-        Command::Finalize => "finalize the upgrade".to_owned(),
+        Command::Finalize { version } => format!("finalize the upgrade to version {version}"),
         Command::Apply(layout) => format!("apply {}", describe_layout(layout)),
         Command::Begin(Transition { layout, evicted, accept_data_loss, .. }) => {
             let evicted = record.members().filter(|member| evicted.contains(&member.id));

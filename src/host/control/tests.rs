@@ -168,7 +168,7 @@ async fn only_an_admin_stages_and_runs_and_any_client_reads() {
     let as_client = async |request| client.call(address(&config), request, WAIT_MAX).await.unwrap();
     let stage = |hash| AdminRequest::Stage { hash, layout: config.layout.successor() };
     assert_eq!(as_client(stage(1)).await, AdminReply::NotAdmin);
-    assert_eq!(as_client(AdminRequest::Run(Command::Finalize)).await, AdminReply::NotAdmin);
+    assert_eq!(as_client(AdminRequest::Run(Command::Finalize { version: LATEST_VERSION })).await, AdminReply::NotAdmin);
     let AdminReply::Sizes(sizes) = as_client(AdminRequest::Sizes).await else { panic!("no sizes") };
     assert_eq!((sizes.len(), sizes.iter().filter(|(_, bytes)| *bytes >= 1_000).count()), (8, 1), "{sizes:?}");
 
@@ -180,7 +180,10 @@ async fn only_an_admin_stages_and_runs_and_any_client_reads() {
     let empty = AdminRequest::Stage { hash: 1, layout: Layout { members: Vec::new(), ..config.layout.successor() } };
     assert!(matches!(site.call(&config, empty).await, AdminReply::Refused(CommandError::Invalid(_))));
 
-    assert_eq!(site.call(&config, AdminRequest::Run(Command::Finalize)).await, AdminReply::Done);
+    assert_eq!(
+        site.call(&config, AdminRequest::Run(Command::Finalize { version: LATEST_VERSION })).await,
+        AdminReply::Done
+    );
     assert_eq!(site.until(&config, |_| true).await.record.version, LATEST_VERSION);
 }
 

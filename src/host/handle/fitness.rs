@@ -16,7 +16,7 @@ impl Handle {
 
     pub(in crate::host) fn fitness(&self) -> Fitness {
         let view = self.view();
-        let yielding = view.up_members().map(|member| member.id).filter(|node| view.asks_to_yield(*node)).collect();
+        let yielding = view.up_members().map(|member| member.id).filter(|node| view.yields(*node)).collect();
         Fitness {
             serves: self.outage().is_none() && self.knows_record() && self.missing_for_quorum().is_empty(),
             yielding,

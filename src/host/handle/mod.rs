@@ -488,9 +488,9 @@ impl Handle {
         let view = self.view();
         for refusal in refusals {
             let batch = MessageBatch { epoch: view.epoch(), messages: vec![refusal], traced: Vec::new() };
-            let frame = PeerFrame::of(batch, view.version());
+            let frame = PeerFrame::from(batch);
             // If the send fails, the peer's request times out as it would for any lost message.
-            let _ = self.inner.shared.peers.send(from, Class::Foreground, &frame.encode_for(view.version()));
+            let _ = self.inner.shared.peers.send(from, Class::Foreground, &frame.encode());
         }
         rest
     }

@@ -16,7 +16,6 @@
 use std::sync::atomic::Ordering;
 
 use super::{DOMAIN, Identity, PeerIdentity, Role, TlsError};
-use crate::ring::capability::Capability;
 
 const MISMATCH: &str = "tidewater/node";
 
@@ -38,11 +37,6 @@ impl Protocol {
     pub(crate) fn version(self) -> u16 {
         let (Self::Peer(version) | Self::Client(version) | Self::OtherCluster(version)) = self;
         version
-    }
-
-    /// Returns true if both ends of the link support `capability`.
-    pub(crate) fn has(self, capability: Capability) -> bool {
-        capability.is_in(self.version())
     }
 }
 

@@ -43,9 +43,6 @@ pub(crate) use subject::user_in;
 pub use subject::{PeerIdentity, Role, hosts_of};
 pub(super) use subject::{is_admin, user_of};
 
-/// The oldest wire protocol version that nodes and clients speak. Later versions are negotiated by ALPN.
-pub const PROTOCOL: u32 = 11;
-
 const DOMAIN: &str = "tidewater";
 /// The organizational unit that marks an admin certificate.
 const ADMIN_UNIT: &str = "admin";

@@ -17,7 +17,7 @@ use crate::storage::{MemoryStore, Space, Storage};
 use crate::wire::message::Fence;
 
 fn view() -> View {
-    View::at_latest_version(Arc::new(Layout { partitions: 1, ..layout(3, &["a", "b", "c"]) }))
+    View::agreed(Arc::new(Layout { partitions: 1, ..layout(3, &["a", "b", "c"]) }))
 }
 
 fn checkpoints(names: &[&str]) -> BTreeMap<NodeId, Inventory> {
@@ -54,7 +54,7 @@ fn a_partial_backup_needs_a_majority_of_caught_up_owners() {
 
 #[test]
 fn one_of_two_equal_zones_makes_a_partial_backup() {
-    let view = View::at_latest_version(Arc::new(Layout { partitions: 1, ..layout(4, &["a", "b", "c", "d"]) }));
+    let view = View::agreed(Arc::new(Layout { partitions: 1, ..layout(4, &["a", "b", "c", "d"]) }));
     let is_complete = |names: &[&str]| Coverage::of(&view, &checkpoints(names)).map(|found| found.is_complete);
     assert_eq!([is_complete(&["a", "b"]), is_complete(&["a"])], [Ok(false), Err(1)]);
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{Control, ControlOutbox};
 use crate::data::id::NodeId;
 use crate::node::injected_bugs::InjectedBug;
-use crate::ring::record::{Command, CommandError, LATEST_VERSION, Record};
+use crate::ring::record::{Command, CommandError, Record};
 
 /// An operator's command, such as a layout change, fails if the members have not agreed on it within this time.
 pub(crate) const COMMAND_TIMEOUT_US: u64 = 8_000_000;
@@ -45,7 +45,7 @@ impl Control {
         if self.has_stopped() || !self.state.record.voters().any(|node| node == self.me) {
             return Err(CommandError::NotAVoter);
         }
-        if command == Command::Finalize && !self.state.record.reflects(&command) {
+        if matches!(command, Command::Finalize { .. }) && !self.state.record.reflects(&command) {
             // An earlier answer may come from a node that has been rolled back since.
             self.survey = None;
             self.start_survey(out);
@@ -85,15 +85,15 @@ impl Control {
     }
 
     fn record_for(&self, pending: &mut PendingCommand, waited_us: u64) -> Result<Option<Record>, CommandError> {
-        if pending.command == Command::Finalize {
-            let old = self.members_below(LATEST_VERSION);
+        if let Command::Finalize { version } = pending.command {
+            let old = self.members_below(version);
             if !old.is_empty() {
                 return if waited_us < SURVEY_TIMEOUT_US { Ok(None) } else { Err(CommandError::NotUpgraded(old)) };
             }
         }
         // A member that has not appeared yet may hold another record. Only a recovery gives that member up.
         if self.state.record.is_provisional() && !matches!(pending.command, Command::Recover(_)) {
-            return if waited_us < SURVEY_TIMEOUT_US { Ok(None) } else { Err(CommandError::NotFinalized) };
+            return if waited_us < SURVEY_TIMEOUT_US { Ok(None) } else { Err(CommandError::AwaitsMembers) };
         }
         if waited_us >= COMMAND_TIMEOUT_US {
             return Err(CommandError::NoMajority);

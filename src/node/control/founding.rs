@@ -19,10 +19,6 @@ use crate::wire::control::ControlBody;
 
 const KEY: &[u8] = b"F";
 
-pub(crate) fn with_founding_advice(_: &str) -> Option<String> {
-    None
-}
-
 /// The stored proof that a store began with the configured layout, and not with a record that its node fetched through `join`.
 pub(crate) struct FounderMark;
 

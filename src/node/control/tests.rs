@@ -162,7 +162,10 @@ fn an_emptied_sole_member_serves_and_decides_nothing_until_it_has_listened() {
     let mut control = emptied_sole_member();
     wait(&mut control, LISTEN_US - TICK_US);
     assert!(!control.knows_record() && control.record().epoch == 0);
-    assert_eq!(control.submit(0, Command::Finalize, &mut ControlOutbox::default()), Err(CommandError::Busy));
+    assert_eq!(
+        control.submit(0, Command::Finalize { version: LATEST_VERSION }, &mut ControlOutbox::default()),
+        Err(CommandError::Busy)
+    );
     wait(&mut control, TICK_US);
     assert!(control.knows_record() && control.record().cluster_id() == Some(9));
 }
@@ -246,6 +249,28 @@ fn a_wiped_majority_adopts_the_record_of_a_member_that_returns() {
         let expected = Record { salt, ..empty().record };
         assert!(cluster.running.values().all(|it| it.knows_record() && *it.record() == expected), "salt {salt}");
     }
+}
+
+/// Pretends that a next release exists, which supports this release's cluster version and a newer one.
+#[test]
+fn an_upgrade_to_a_next_release_is_finalized_only_once_every_member_runs_it() {
+    const NEXT: u16 = LATEST_VERSION + 1;
+    let mut cluster = Cluster::default();
+    NAMES.into_iter().for_each(|name| cluster.start(name, voter()));
+    let versions = |cluster: &Cluster| NAMES.map(|name| cluster.state(name).record.version);
+    for (upgraded, name) in NAMES.into_iter().enumerate() {
+        let old = NAMES[upgraded..].iter().map(|name| name.to_string()).collect();
+        assert_eq!(cluster.submit(Command::Finalize { version: NEXT }), Err(CommandError::NotUpgraded(old)));
+        cluster.running.get_mut(&id(name)).unwrap().newest_version = NEXT;
+        cluster.run();
+        assert_eq!(versions(&cluster), [LATEST_VERSION; 3], "only an operator finalizes");
+    }
+    let stopped = cluster.running.remove(&id("c")).unwrap();
+    assert_eq!(cluster.submit(Command::Finalize { version: NEXT }), Err(CommandError::NotUpgraded(vec!["c".into()])));
+    cluster.running.insert(id("c"), stopped);
+    assert_eq!(cluster.submit(Command::Finalize { version: NEXT }), Ok(()));
+    assert_eq!(versions(&cluster), [NEXT; 3]);
+    assert_eq!(cluster.state("a").record.agreed_version(), NEXT);
 }
 
 #[test]

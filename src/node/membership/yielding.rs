@@ -211,7 +211,7 @@ impl Yielding {
         let all = self.peers.iter().map(|(node, known)| (*node, known.notice.yields));
         let mut changed: Option<View> = None;
         for (node, yields) in all.chain([(self.me, self.own.yields)]) {
-            if view.asks_to_yield(node) != yields {
+            if view.yields(node) != yields {
                 changed = Some(changed.as_ref().unwrap_or(view).with_yielding(node, yields));
             }
         }

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | 1 | the cluster record and its vote; the users | `record`, `users` |
 //! | 2 | the partition checkpoints that list every dot | `contexts` |
-//! | 3 | the indexes of lists and sorted sets | `indexes` |
+//! | 3 | the indexes of lists, sorted sets and streams | `indexes` |
 //! | 4 | the keys that the earlier release could not index | `indexes` |
 //!
 //! Every batch stores the position of the next one, so a migration continues after a crash at any point.
@@ -19,8 +19,6 @@
 mod contexts;
 mod indexes;
 mod record;
-#[cfg(test)]
-mod tests;
 mod users;
 
 use std::fmt;
@@ -117,11 +115,27 @@ impl Migration {
         let mut batch = Batch::new();
         let next = match self.step {
             Step::Checkpoints => self.scan(store, |key, value| contexts::convert_checkpoint(key, value, &mut batch))?,
-            Step::Indexes => self.scan(store, |key, value| indexes::convert_entry(key, value, &mut batch))?,
+            Step::Indexes => {
+                let mut outdated = None;
+                let next = self.scan(store, |key, value| {
+                    outdated = indexes::convert_entry(key, value, &mut batch)?.map(<[u8]>::to_vec);
+                    Ok(outdated.is_none())
+                })?;
+                match outdated {
+                    Some(prefix) => Some([&[INDEX_TAG][..], &indexes::rebuild(store, &prefix, &mut batch)?].concat()),
+                    None => next,
+                }
+            }
             Step::UnindexedKeys => {
-                let mut unindexed = indexes::Unindexed::at(self.earlier_version);
-                let next = self.scan(store, |key, _| Ok(unindexed.note(key)))?;
-                unindexed.index(store, &mut batch)?.or(next)
+                let (types, mut unindexed) = (indexes::types_after(self.earlier_version), None);
+                let next = self.scan(store, |key, _| {
+                    unindexed = indexes::prefix_if_of(&types, key).map(<[u8]>::to_vec);
+                    Ok(unindexed.is_none())
+                })?;
+                match unindexed {
+                    Some(prefix) => Some(indexes::rebuild(store, &prefix, &mut batch)?),
+                    None => next,
+                }
             }
         };
         let rest = match next {
@@ -134,7 +148,7 @@ impl Migration {
     fn next_step(&self) -> Option<Step> {
         match self.step {
             Step::Checkpoints => Some(Step::Indexes),
-            Step::Indexes => indexes::Unindexed::at(self.earlier_version).may_exist().then_some(Step::UnindexedKeys),
+            Step::Indexes => (!indexes::types_after(self.earlier_version).is_empty()).then_some(Step::UnindexedKeys),
             Step::UnindexedKeys => None,
         }
     }
@@ -197,3 +211,6 @@ fn commit(store: &dyn Storage, mut batch: Batch, rest: Option<Migration>) -> Res
 fn undecodable(what: &str, error: &DecodeError) -> StoreError {
     StoreError::Corrupt { doing: "migrating the store", message: format!("{what}: {error}") }
 }
+
+#[cfg(test)]
+mod tests;

@@ -285,7 +285,9 @@ mod samples {
         let stored = stored.map(|((_, key), value)| (key.clone(), value.clone()));
         let [implied, stored] = [Vec::from_iter(implied), Vec::from_iter(stored)]
             .map(|entries| BTreeMap::from_iter(entries.into_iter().map(without_copy)));
-        assert!(implied == stored, "{sample:?} has {} index entries instead of {}", stored.len(), implied.len());
+        for key in implied.keys().chain(stored.keys()) {
+            assert_eq!(stored.get(key), implied.get(key), "{sample:?} at {}", key.escape_ascii());
+        }
     }
 
     #[test]

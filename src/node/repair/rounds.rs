@@ -92,7 +92,7 @@ impl Repair {
                 let answer = self.anti_entropy.doubts(peer, partition, &state.seen)
                     || waits && self.anti_entropy.told_by(peer, partition).is_none();
                 if self.anti_entropy.must_report(peer, partition, state.version) || answer {
-                    let digest = *digest.get_or_insert_with(|| state.seen.digest_of_intervals());
+                    let digest = *digest.get_or_insert_with(|| state.seen.digest());
                     cx.out.send_background(peer, partition, Body::ReportDigest { digest, answer });
                 }
             }
@@ -186,7 +186,7 @@ impl Repair {
             return Ok(());
         }
         let state = cx.replica.state(cx.overlay, partition)?;
-        if state.seen.digest_of_intervals() == digest {
+        if state.seen.digest() == digest {
             self.anti_entropy.take_report(from, partition, state.seen.clone(), &state.seen);
             if answer {
                 self.anti_entropy.must_report(from, partition, state.version);

@@ -52,8 +52,7 @@ impl Replica {
         let digests = &mut self.context_digests.0;
         digests.resize(self.partitions.len(), None);
         digests[at].take_if(|last| last.version != state.version && self.planted != InjectedBug::StaleContextDigest);
-        let digest =
-            || Digested { version: state.version, digest: state.seen.digest_of_intervals() as u64, copy: None };
+        let digest = || Digested { version: state.version, digest: state.seen.digest() as u64, copy: None };
         Some((digests[at].get_or_insert_with(digest), &state.seen))
     }
 }

@@ -261,7 +261,7 @@ fn text(value: &str) -> Reply {
 fn view_of(layout: Layout) -> View {
     thread_local!(static LAST: Cell<Option<View>> = const { Cell::new(None) });
     let last = LAST.take().filter(|view| *view.layout == layout);
-    let view = last.unwrap_or_else(|| View::at_latest_version(layout.into()).all_up());
+    let view = last.unwrap_or_else(|| View::agreed(layout.into()).all_up());
     LAST.set(Some(view.clone()));
     view
 }

@@ -117,7 +117,7 @@ impl World {
     fn publish_yielding(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         let view = node.gossip.yielding.apply(&node.placement);
-        let yields = |id: &NodeId| view.as_ref().is_some_and(|view| view.asks_to_yield(*id));
+        let yields = |id: &NodeId| view.as_ref().is_some_and(|view| view.yields(*id));
         let yielders: Vec<NodeId> = self.nodes.iter().map(|node| node.id).filter(yields).collect();
         if yielders != self.nodes[at].gossip.yielders {
             let numbers = Vec::from_iter(yielders.iter().filter_map(|id| self.number_of(*id)));

@@ -45,7 +45,6 @@ pub(crate) use restore::RestoreFolder;
 
 /// The format that this program writes.
 pub const FORMAT: u64 = 13;
-pub(crate) const LATEST_FORMAT: u64 = FORMAT;
 /// The oldest format that this program opens. `node::migrate` converts the stores of earlier formats.
 pub const OLDEST_FORMAT: u64 = 6;
 

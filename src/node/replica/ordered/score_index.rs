@@ -52,7 +52,7 @@ const UNSORTED: u8 = 2;
 const SKETCH: u8 = 3;
 pub(super) const LIST_HEADER: u8 = 4;
 pub(in crate::node) const LIST_ENTRIES: u8 = 5;
-pub(super) const STREAM: u8 = 6;
+pub(in crate::node) const STREAM: u8 = 6;
 pub(super) const WRITERS: u8 = 7;
 pub(super) const DOTS: u8 = 8;
 
@@ -224,12 +224,6 @@ impl Replica {
             self.note_sorted_entry(prefix, &key);
             overlay.put(Space::Meta, key, value);
         }
-        Ok(())
-    }
-}
-
-impl Replica {
-    pub(crate) fn delete_descending_entries(&mut self, _: &mut Overlay) -> Result<(), StoreError> {
         Ok(())
     }
 }
