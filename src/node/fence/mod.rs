@@ -581,7 +581,7 @@ mod tests {
         assert!(!fences.learn(&mut overlay, &view([true; 3]), node(0), |_| true));
         let emptied = view([true; 3]).with_store(node(1), StoreId(99));
         assert!(fences.learn(&mut overlay, &emptied, node(0), |_| true), "earlier reports are stale");
-        let away = emptied.with_up(node(2), false);
+        let away = view([true, true, false]).with_store(node(1), StoreId(99));
         fences.observe(&away, node(0), 0);
         fences.learn(&mut overlay, &away, node(0), |_| true);
         assert!(consents(&fences, &overlay, &away, HORIZON_US).is_empty());

@@ -10,6 +10,7 @@ use crate::data::sorted::{ScoreRule, SortedOp};
 use crate::data::stream::{NewId, StreamId, StreamOp};
 use crate::data::stream_group::{GroupAction, GroupOp, GroupReply};
 use crate::data::terms::Terms;
+use crate::node::event::{ClientRequest, Event};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
 use crate::storage::Space;
@@ -172,7 +173,7 @@ fn a_voucher_of_unknown_age_confirms_no_write_that_its_client_may_have_retried()
         cluster.repairs = false;
         let confirmed = cluster.count("confirmed_requests_total");
         let request = cluster.request("k", push(&["d"]), Consistency::default());
-        cluster.submit(1, request, Terms::default());
+        cluster.deliver(1, Event::Request(ClientRequest { ticket: u64::MAX, request, terms: None, sole: false }));
         // The first owner gets only the forwarded request, so nothing else can confirm its copy.
         cluster.cut.extend([(1, 0), (2, 0)]);
         (0..50).for_each(|_| cluster.tick(1));

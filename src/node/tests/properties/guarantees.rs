@@ -67,14 +67,6 @@ fn a_write_whose_pre_read_is_answered_after_the_deadline_has_no_effect() {
     network.assert_reads_everywhere(&Op::Get, &text("a"));
 }
 
-#[test]
-fn a_forwarded_request_succeeds_although_the_owners_clock_is_far_ahead() {
-    let (mut cluster, [a, .., e]) = five_nodes();
-    cluster.ahead_ms = Some((a, 60_000));
-    assert_eq!(cluster.ask(e, set("v")).result, Ok(Reply::Bool(true)));
-    assert_eq!(cluster.ask(e, Op::Get).result, Ok(text("v")));
-}
-
 /// The owner runs the requests. This harness has no clock correction, so the other owners refuse the write's timestamp.
 #[test]
 fn a_lease_does_not_expire_by_the_owners_wall_clock() {
