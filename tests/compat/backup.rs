@@ -85,7 +85,7 @@ const WRITES: &[(&str, &str)] = &[
 async fn a_cluster_restored_from_the_backup_serves_everything() {
     let cluster = SampleCluster::restore("backup-428aa42").await;
     check_contents(&cluster).await;
-    cluster.kill().await;
+    cluster.finish().await;
 }
 
 /// Checks the keys and users of `before.txt` and `after.txt` on every node, and then writes to some of the keys.

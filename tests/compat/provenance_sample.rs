@@ -129,7 +129,7 @@ async fn check(cluster: SampleCluster, reads: &[(&str, &str)], writes: &[(&str, 
     cluster.connect().await[0].expect(&[WRITES, writes].concat()).await;
     let marker = std::fs::read_to_string(cluster.folder.path().join("n1/tidewater.toml")).unwrap();
     assert!(marker.contains("format = 11\n"), "{marker}");
-    cluster.kill().await;
+    cluster.finish().await;
 }
 
 /// Without these records, the tests above would not show that a node reads them.

@@ -48,21 +48,20 @@ const WRITES: &[(&str, &str)] = &[
 
 #[tokio::test]
 async fn a_node_resumes_the_cursor_and_serves_everything_in_the_store() {
-    // With a short retention, the node could trim its log before a slow test has resumed the cursor.
-    let cluster = SampleCluster::open_with(STORE, "feed.retain = '1h'").await;
+    let cluster = SampleCluster::configure(STORE, 1, 1).await.with_long_log().start().await;
     check_cursor(&cluster, &["added", "deleted", "ledger", "orders"], 0).await;
-    check(&cluster).await;
+    check(&cluster, 9).await;
     let marker = fs::read_to_string(cluster.folder.path().join("n1/tidewater.toml")).unwrap();
     assert!(marker.contains("format = 11\n"), "{marker}");
-    cluster.kill().await;
+    cluster.finish().await;
 }
 
 #[tokio::test]
 async fn a_cluster_restored_from_the_encrypted_backup_resets_the_cursor_and_serves_everything() {
     let cluster = SampleCluster::restore_encrypted(BACKUP, "node.key").await;
     check_cursor(&cluster, &["added", "empty", "ledger", "orders"], 16_384).await;
-    check(&cluster).await;
-    cluster.kill().await;
+    check(&cluster, 9).await;
+    cluster.finish().await;
 }
 
 #[tokio::test]
@@ -72,8 +71,9 @@ async fn the_backup_passes_verification_with_the_offline_key_and_not_without_a_k
     run_in_copy_of(BACKUP, verify).await.fails(1, &["no key was given"]);
 }
 
-async fn check(cluster: &SampleCluster) {
-    release_91e5e12c::check(cluster, 9).await;
+/// Checks the contents of a sample with this cluster version, and then writes to some of its keys.
+pub async fn check(cluster: &SampleCluster, version: u64) {
+    release_91e5e12c::check(cluster, version).await;
     let mut connections = cluster.connect().await;
     for resp in &mut connections {
         resp.expect(SESSION).await;
@@ -83,8 +83,8 @@ async fn check(cluster: &SampleCluster) {
 }
 
 /// Follows the feed from the sample's cursor, and requires exactly these keys and this number of reset slots.
-async fn check_cursor(cluster: &SampleCluster, keys: &[&str], reset_slots: usize) {
-    let cursor = fs::read_to_string(cluster.folder.path().join("cursor.txt")).unwrap();
+pub async fn check_cursor(cluster: &SampleCluster, keys: &[&str], reset_slots: usize) {
+    let cursor = cluster.read("cursor.txt");
     let mut feed = cluster.client().await.in_namespace(Namespace(3)).changes(cursor.trim());
     let (mut listed, mut reset) = (BTreeSet::<String>::new(), BTreeSet::<u16>::new());
     until(&format!("the feed has listed {keys:?}"), WAIT_MAX, async || {

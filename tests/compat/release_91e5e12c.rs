@@ -60,7 +60,7 @@ async fn a_node_serves_everything_in_the_store() {
     check(&cluster, 8).await;
     let marker = fs::read_to_string(cluster.folder.path().join("n1/tidewater.toml")).unwrap();
     assert!(marker.contains("format = 9\n"), "{marker}");
-    cluster.kill().await;
+    cluster.finish().await;
 }
 
 /// Without these records, the test above would not show that a node accepts them.
@@ -87,7 +87,7 @@ fn the_store_holds_votes_and_stored_replies() {
 async fn a_cluster_restored_from_the_backup_serves_everything() {
     let cluster = SampleCluster::restore(BACKUP).await;
     check(&cluster, 8).await;
-    cluster.kill().await;
+    cluster.finish().await;
 }
 
 #[tokio::test]

@@ -84,7 +84,7 @@ async fn a_node_serves_everything_in_each_store() {
         check(&cluster, version).await;
         let marker = fs::read_to_string(cluster.folder.path().join("n1/tidewater.toml")).unwrap();
         assert!(marker.contains(&format!("format = {format}\n")), "{marker}");
-        cluster.kill().await;
+        cluster.finish().await;
     }
 }
 
@@ -114,7 +114,7 @@ fn each_store_holds_votes_and_stored_replies() {
 async fn a_cluster_restored_from_the_backup_serves_everything() {
     let cluster = SampleCluster::restore("backup-6b03212").await;
     check(&cluster, 7).await;
-    cluster.kill().await;
+    cluster.finish().await;
 }
 
 #[tokio::test]

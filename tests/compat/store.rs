@@ -35,6 +35,8 @@ use tidewater::ring::table::Table;
 use tidewater::storage::{DataFolder, RocksOptions, RocksStore, Space, Storage};
 use tidewater::wire::codec;
 
+use crate::common::{Cli, PROGRAM};
+use crate::compat::checks::until_scrubbed_clean;
 use crate::compat::release;
 
 const CLUSTER: &str = "compat";
@@ -119,6 +121,10 @@ async fn a_node_serves_everything_in_a_format_6_store() {
         let Response { result, receipt } = n1.handle().submit(request).await;
         assert_eq!((result, receipt.duplicate), (Ok(Reply::Integer(7)), true), "{key}");
     }
+    let seeds = layout.members.iter().map(|member| member.quic.clone()).collect();
+    let cli = Cli { program: PROGRAM.into(), seeds, folder: directory.path().to_owned() };
+    cli.run("status --wait in-sync --timeout 90s").await.expect(0);
+    until_scrubbed_clean(&cli).await;
     let stopped = tokio::join!(n1.stop(), n2.stop(), n3.stop());
     assert!(matches!(stopped, (Ok(()), Ok(()), Ok(()))), "{stopped:?}");
 }
@@ -231,10 +237,15 @@ fn configs(directory: &Path) -> [NodeConfig; 3] {
     }
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
     let authority = ClusterAuthority::create(CLUSTER, 365, now_ms).unwrap();
+    let tls_directory = directory.join("data/tls");
+    fs::create_dir_all(&tls_directory).unwrap();
     let write = |name: String, pem: &str| {
-        fs::write(directory.join(&name), pem).unwrap();
-        directory.join(name)
+        fs::write(tls_directory.join(&name), pem).unwrap();
+        tls_directory.join(name)
     };
+    let client = authority.issue("client", Role::Client, &[], 365, now_ms).unwrap();
+    write("client.crt".into(), &client.certificate_pem);
+    write("client.key".into(), &client.key_pem);
     [0, 1, 2].map(|at| {
         let name = &layout.members[at].name;
         let issued = authority.issue(name, Role::Node, &[], 365, now_ms).unwrap();

@@ -25,5 +25,5 @@ const STEPS: &[(&str, &str)] = &[
 async fn streams_and_groups_continue_from_a_store_of_format_11() {
     let cluster = SampleCluster::open("version-9/streams-11").await;
     cluster.connect().await[0].expect(STEPS).await;
-    cluster.kill().await;
+    cluster.finish().await;
 }

@@ -25,5 +25,5 @@ async fn both_nodes_count_each_increment_once_in_stores_of_format_12() {
         resp.expect(READS).await;
     }
     cluster.connect().await[0].expect(&[READS[0], ("INCR {0}mixed", "6"), ("INCR {0}expired", "1")]).await;
-    cluster.kill().await;
+    cluster.finish().await;
 }
