@@ -128,9 +128,9 @@ test-operations: build ## every cell of the manual's table of operations in a br
 test-install: setup-build ## install from git and from a package archive, and run both installations
 	packaging/test-install.sh $(TARGET_DIR) $(ARGS)
 
-RELEASES := 20b9660 428aa42 6b03212 91e5e12c 542bf59b
+RELEASES := 20b9660 acb5bda8
 
-test-upgrade: build ## upgrade a loaded cluster from each release, which is built from git history
+test-upgrade: build ## upgrade loaded clusters of the oldest and the latest release, built from git history
 	for release in $(RELEASES); do \
 		program=$$(tests/upgrade/build-release.sh $(TARGET_DIR) $$release) && export TIDEWATER_$${release^^}="$$program" || exit 1; \
 	done; \

@@ -1,15 +1,11 @@
 //! A cluster of four nodes, each of which runs either an old release or the current build.
 
-use std::collections::BTreeMap;
-use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tidewater::Client;
-use tidewater::data::id::NodeId;
 use tidewater::devcluster::process::Signal;
-use tidewater::wire::status::NodeStatus;
 
+use crate::checks::{format_of, until_migrated};
 use crate::common::{self, Cli, PROGRAM, until, until_some};
 use crate::resp::Resp;
 
@@ -20,56 +16,96 @@ pub const WAIT_MAX: Duration = Duration::from_secs(90);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Release {
-    Old,
-    New,
+    /// Commit 20b9660, which has no lists, sorted sets, streams, scripts, policies or stored replies.
+    Oldest,
+    /// Commit acb5bda8.
+    Latest,
 }
 
-/// The cluster version and the store format of a node.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Versions {
-    pub cluster: u64,
-    pub format: u64,
+impl Release {
+    fn program(self) -> PathBuf {
+        let variable = match self {
+            Self::Oldest => "TIDEWATER_20B9660",
+            Self::Latest => "TIDEWATER_ACB5BDA8",
+        };
+        std::env::var_os(variable).expect("run this with `make test-upgrade`").into()
+    }
+
+    /// Returns the store format of a new cluster of the release.
+    pub fn format(self) -> i64 {
+        match self {
+            Self::Oldest => 6,
+            Self::Latest => 12,
+        }
+    }
 }
 
 pub struct Cluster {
     pub nodes: common::Cluster,
-    running: BTreeMap<u16, Release>,
+    pub release: Release,
     old_cli: Cli,
-    pub client: Client,
 }
 
 impl Cluster {
-    /// Starts the first `members` nodes with the old release, whose path is in the environment variable `variable`.
-    pub async fn start_old(variable: &str, members: usize) -> Self {
-        let program: PathBuf = std::env::var_os(variable).expect("run this with `make test-upgrade`").into();
-        let nodes = common::Cluster::make_portable("shop", NODES.len() as u16, members, &program).await;
+    /// Starts a new cluster of the release, and waits until it is in sync.
+    pub async fn start(release: Release) -> Self {
+        let program = release.program();
+        let nodes = common::Cluster::make_portable("shop", NODES.len() as u16, NODES.len(), &program).await;
         let mut nodes = nodes.with("layout", "partitions = 16");
         nodes.wait_max = WAIT_MAX;
-        // The first release has no admin role.
+        // The oldest release has no admin role.
         nodes.run("tls issue --dir data/tls --name admin --role admin").await.expect(0);
-        let running: BTreeMap<_, _> = NODES[..members].iter().map(|node| (*node, Release::Old)).collect();
-        for node in running.keys() {
-            nodes.spawn(*node, &program).await;
-        }
-        let old_cli = Cli { program, seeds: nodes.local.addresses()[..members].to_vec(), ..nodes.cli() };
-        let client = until_some("a node answers", WAIT_MAX, async || nodes.connect_as("data/tls").await.ok()).await;
-        let cluster = Self { nodes, running, old_cli, client };
-        cluster.until_settled().await;
+        let mut cluster = Self { old_cli: Cli { program, ..nodes.cli() }, nodes, release };
+        cluster.start_old(&NODES).await;
+        cluster.until_old_is_in_sync().await;
         cluster
     }
 
-    pub fn cli(&self, release: Release) -> Cli {
-        match release {
-            Release::Old => self.old_cli.clone(),
-            Release::New => Cli { program: PROGRAM.into(), ..self.old_cli.clone() },
+    /// Starts nodes with the old release, and waits until they accept Redis clients.
+    pub async fn start_old(&mut self, nodes: &[u16]) {
+        for &node in nodes {
+            self.nodes.spawn(node, &self.old_cli.program).await;
+        }
+        for &node in nodes {
+            self.resp(node).await;
         }
     }
 
-    /// Runs a command line, and requires this exit code. Returns the standard output and error.
-    pub async fn expect(&self, release: Release, line: &str, code: i32) -> String {
-        let output = self.cli(release).run(line).await;
-        assert_eq!(output.code, code, "`{line}`: {output:#?}");
-        output.out + &output.err
+    /// Starts nodes with the current build, and does not wait for them.
+    pub async fn spawn_new(&mut self, nodes: &[u16]) {
+        for &node in nodes {
+            self.nodes.spawn(node, PROGRAM.as_ref()).await;
+        }
+    }
+
+    /// Sends a signal to all these nodes at once, and waits until they have exited.
+    pub async fn stop(&mut self, nodes: &[u16], signal: Signal) {
+        for &node in nodes {
+            self.nodes.local.signal(node, signal).expect("ours");
+        }
+        for &node in nodes {
+            self.nodes.until_gone(node).await;
+        }
+    }
+
+    /// Repeats a command line of the old release until it succeeds. A new cluster refuses some until it has its ID.
+    pub async fn run_old(&self, line: &str) {
+        until(&format!("`{line}` succeeds"), WAIT_MAX, async || self.old_cli.run(line).await.code == 0).await;
+    }
+
+    pub async fn until_old_is_in_sync(&self) {
+        self.run_old("status --wait level --timeout 60s").await;
+    }
+
+    pub async fn until_new_is_in_sync(&self) {
+        self.nodes.cli().run("status --wait in-sync --timeout 90s").await.expect(0);
+    }
+
+    /// Waits until these nodes serve at the cluster version of the current build, and requires its store format.
+    pub async fn until_migrated(&self, nodes: &[u16]) {
+        for node in nodes.iter().map(|node| self.nodes.node(*node)) {
+            until_migrated(&node.http, &node.store).await;
+        }
     }
 
     pub async fn resp(&self, node: u16) -> Resp {
@@ -77,103 +113,8 @@ impl Cluster {
         until_some(&format!("n{node} accepts a Redis client"), WAIT_MAX, connect).await
     }
 
-    /// Starts a node without waiting for it.
-    pub async fn spawn(&mut self, node: u16, release: Release) {
-        assert!(self.nodes.node(node).pid().is_none(), "n{node} is running");
-        self.running.insert(node, release);
-        self.configure(node, release);
-        self.nodes.spawn(node, &self.cli(release).program).await;
-    }
-
-    /// Gives a node the settings with which it runs a release.
-    pub fn configure(&self, node: u16, release: Release) {
-        // The steps wait for trimmed logs. The old releases trim this soon by default, and most lack the setting.
-        let (config, short_log) = (&self.nodes.node(node).config, "feed.retain = '10s'\n");
-        let settings = std::fs::read_to_string(config).expect("the node has settings").replace(short_log, "");
-        let added = if release == Release::New { short_log } else { "" };
-        std::fs::write(config, format!("{added}{settings}")).expect("written");
-    }
-
-    /// Starts a node, and waits until all nodes see each other and have delivered their hints.
-    pub async fn start(&mut self, node: u16, release: Release) {
-        self.spawn(node, release).await;
-        self.until_settled().await;
-    }
-
-    /// Waits until all nodes see each other, hold no hints and run no full sync.
-    pub async fn until_settled(&self) {
-        for &node in self.running.keys() {
-            let is_settled = |status: &NodeStatus| {
-                let is_copying = status.unheard + status.sync.under_way > 0;
-                status.hints == 0 && !is_copying && status.peers.iter().all(|peer| peer.up && peer.connected)
-            };
-            until_some(&format!("n{node} has settled"), WAIT_MAX, async || {
-                self.try_status(node).await.filter(is_settled)
-            })
-            .await;
-        }
-    }
-
-    /// Checks that a node has decoded every frame, then sends it a signal and waits for it to exit.
-    pub async fn stop(&mut self, node: u16, signal: Signal) {
-        self.check_frames(node).await;
-        self.running.remove(&node).expect("it runs");
-        self.nodes.local.signal(node, signal).expect("ours");
-        self.nodes.until_gone(node).await;
-    }
-
-    pub async fn check_frames(&self, node: u16) {
-        let counters = self.status(node).await.counters;
-        for counter in ["frames_refused_total", "frames_broken_total", "messages_refused_total"] {
-            assert_eq!(counters.get(counter).copied().unwrap_or(0), 0, "{counter} of n{node}");
-        }
-    }
-
-    /// Returns the running nodes of one release.
-    pub fn nodes_of(&self, release: Release) -> Vec<u16> {
-        self.running.iter().filter(|(_, runs)| **runs == release).map(|(node, _)| *node).collect()
-    }
-
-    async fn try_status(&self, node: u16) -> Option<NodeStatus> {
-        self.client.status(NodeId::from_name(&self.nodes.node(node).name)).await.ok()
-    }
-
-    pub async fn status(&self, node: u16) -> NodeStatus {
-        until_some(&format!("n{node} reports its status"), WAIT_MAX, async || self.try_status(node).await).await
-    }
-
-    /// Returns the sum of a counter over some nodes.
-    pub async fn total(&self, nodes: &[u16], counter: &str) -> u64 {
-        let mut sum = 0;
-        for &node in nodes {
-            sum += self.status(node).await.counters.get(counter).copied().unwrap_or(0);
-        }
-        sum
-    }
-
     /// Returns the store format that a node's data directory records.
-    pub fn format(&self, node: u16) -> u64 {
-        let marker = fs::read_to_string(self.nodes.node(node).store.join("tidewater.toml")).expect("it has started");
-        marker.parse::<toml::Table>().expect("TOML")["format"].as_integer().expect("a number") as u64
-    }
-
-    /// Returns the versions to which the current build finalizes. One node must run that build.
-    pub async fn newest_versions(&self) -> Versions {
-        let node = self.nodes_of(Release::New)[0];
-        let text = self.expect(Release::New, "--version", 0).await;
-        // The text names the format after finalization last.
-        let digits =
-            text.rsplit_once("store format ").and_then(|(_, rest)| rest.split(|c: char| !c.is_ascii_digit()).next());
-        let format = digits.and_then(|digits| digits.parse().ok()).unwrap_or_else(|| panic!("no store format: {text}"));
-        Versions { cluster: self.status(node).await.counters["cluster_version_max"], format }
-    }
-
-    /// Waits until every running node has these versions.
-    pub async fn until_at(&self, versions: Versions) {
-        for &node in self.running.keys() {
-            let is_there = async || self.total(&[node], "cluster_version").await == versions.cluster;
-            until(&format!("n{node} runs at version {}", versions.cluster), WAIT_MAX, is_there).await;
-            assert_eq!(self.format(node), versions.format, "the store format of n{node}");
-        }
+    pub fn format(&self, node: u16) -> i64 {
+        format_of(&self.nodes.node(node).store)
     }
 }

@@ -20,8 +20,19 @@ impl Failover {
     /// Sends `lines` to the nodes in turn, starting at the index `first`, until the last line's reply has no failure.
     /// Returns the number of attempts, and that reply.
     pub async fn send(&self, lines: &[String], first: usize) -> (usize, String) {
+        self.send_despite(&FAILURES, lines, first).await
+    }
+
+    /// Like [`Self::send`], but returns `TIMEOUT` instead of repeating the lines. A node gives that reply to every retry of a
+    /// write whose first reply no node has.
+    pub async fn send_until_timeout(&self, lines: &[String], first: usize) -> (usize, String) {
+        let failures: Vec<_> = FAILURES.into_iter().filter(|code| *code != "TIMEOUT").collect();
+        self.send_despite(&failures, lines, first).await
+    }
+
+    async fn send_despite(&self, failures: &[&str], lines: &[String], first: usize) -> (usize, String) {
         let is_script = lines.iter().any(|line| line.starts_with("EVAL "));
-        let is_failure = |word: &str| FAILURES.contains(&word) || is_script && word == "INCOMPLETE";
+        let is_failure = |word: &str| failures.contains(&word) || is_script && word == "INCOMPLETE";
         let (began, mut attempts) = (Instant::now(), 0);
         loop {
             let result = attempt(&self.0[(first + attempts) % NODES.len()], lines).await;

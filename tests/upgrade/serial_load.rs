@@ -1,8 +1,8 @@
 //! A checked load of serial commands and lists, from one Redis client on each node.
 //!
 //! In each round a client draws a number from a serial counter, and pushes it to a serial list and to a plain one. It
-//! sends each write with an operation ID until a node answers, and then once more to the next node, which may run the
-//! other release. That node must repeat the first reply. Every write thus takes effect exactly once.
+//! sends each write with an operation ID until a node answers, and then once more to the next node, which may have been
+//! upgraded meanwhile. That node must repeat the first reply. Every write thus takes effect exactly once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! A checked load of streams and consumer groups, with one Redis client for each stream.
 //!
 //! In each round a client adds the round's number to its stream, and consumes the stream through the next node. Each
-//! round begins at another node, so a command and the stream's first owner meet in every combination of releases.
+//! round begins at another node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,6 @@
 //! A checked load of transactions and scripts, with one Redis client for each kind of unit.
 //!
-//! Each unit adds the number of its round to a set, and increments a counter. Each round begins at the next node, so a
-//! unit and the owner of its keys meet in every combination of releases.
+//! Each unit adds the number of its round to a set, and increments a counter. Each round begins at the next node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +15,7 @@ use crate::failover::Failover;
 enum Unit {
     /// Each command has an operation ID, so a repeated transaction counts once.
     Transaction,
-    /// Without operation IDs, a node of protocol 8 sends the commands as a group. A repetition may count again.
+    /// The commands have no operation IDs, so a repetition may count again.
     PlainTransaction,
     /// The script increments only if the member is new. It is atomic, so a repetition counts once.
     SerialScript,
