@@ -127,8 +127,6 @@ async fn check(cluster: SampleCluster, reads: &[(&str, &str)], writes: &[(&str, 
         resp.expect(reads).await;
     }
     cluster.connect().await[0].expect(&[WRITES, writes].concat()).await;
-    let marker = std::fs::read_to_string(cluster.folder.path().join("n1/tidewater.toml")).unwrap();
-    assert!(marker.contains("format = 11\n"), "{marker}");
     cluster.finish().await;
 }
 

@@ -7,7 +7,6 @@
 //! The backup's nodes had `node.key` as their key, and `offline.key` as a further recipient. These keys protect nothing else.
 
 use std::collections::BTreeSet;
-use std::fs;
 
 use tidewater::data::id::Namespace;
 
@@ -50,9 +49,7 @@ const WRITES: &[(&str, &str)] = &[
 async fn a_node_resumes_the_cursor_and_serves_everything_in_the_store() {
     let cluster = SampleCluster::configure(STORE, 1, 1).await.with_long_log().start().await;
     check_cursor(&cluster, &["added", "deleted", "ledger", "orders"], 0).await;
-    check(&cluster, 9).await;
-    let marker = fs::read_to_string(cluster.folder.path().join("n1/tidewater.toml")).unwrap();
-    assert!(marker.contains("format = 11\n"), "{marker}");
+    check(&cluster).await;
     cluster.finish().await;
 }
 
@@ -60,7 +57,7 @@ async fn a_node_resumes_the_cursor_and_serves_everything_in_the_store() {
 async fn a_cluster_restored_from_the_encrypted_backup_resets_the_cursor_and_serves_everything() {
     let cluster = SampleCluster::restore_encrypted(BACKUP, "node.key").await;
     check_cursor(&cluster, &["added", "empty", "ledger", "orders"], 16_384).await;
-    check(&cluster, 9).await;
+    check(&cluster).await;
     cluster.finish().await;
 }
 
@@ -71,9 +68,9 @@ async fn the_backup_passes_verification_with_the_offline_key_and_not_without_a_k
     run_in_copy_of(BACKUP, verify).await.fails(1, &["no key was given"]);
 }
 
-/// Checks the contents of a sample with this cluster version, and then writes to some of its keys.
-pub async fn check(cluster: &SampleCluster, version: u64) {
-    release_91e5e12c::check(cluster, version).await;
+/// Checks the contents of a sample, and then writes to some of its keys.
+pub async fn check(cluster: &SampleCluster) {
+    release_91e5e12c::check(cluster).await;
     let mut connections = cluster.connect().await;
     for resp in &mut connections {
         resp.expect(SESSION).await;

@@ -7,8 +7,6 @@
 //! The backup's cluster had three nodes and N = 2. The store belongs to a single node, which was restarted before
 //! `after.txt` and finally killed with SIGKILL, so part of its data is only in the write-ahead log.
 
-use std::fs;
-
 use serde_json::{Value, json};
 use tidewater::data::id::Namespace;
 use tidewater::data::path::parse_row_key;
@@ -57,9 +55,7 @@ const WRITES: &[(&str, &str, &str)] = &[
 #[tokio::test]
 async fn a_node_serves_everything_in_the_store() {
     let cluster = SampleCluster::open(STORE).await;
-    check(&cluster, 8).await;
-    let marker = fs::read_to_string(cluster.folder.path().join("n1/tidewater.toml")).unwrap();
-    assert!(marker.contains("format = 9\n"), "{marker}");
+    check(&cluster).await;
     cluster.finish().await;
 }
 
@@ -86,7 +82,7 @@ fn the_store_holds_votes_and_stored_replies() {
 #[tokio::test]
 async fn a_cluster_restored_from_the_backup_serves_everything() {
     let cluster = SampleCluster::restore(BACKUP).await;
-    check(&cluster, 8).await;
+    check(&cluster).await;
     cluster.finish().await;
 }
 
@@ -95,9 +91,9 @@ async fn the_backup_passes_verification() {
     verify_backup(BACKUP).await;
 }
 
-/// Checks the contents of a sample with this cluster version, and then writes to some of its keys.
-pub async fn check(cluster: &SampleCluster, version: u64) {
-    check_record(cluster, version).await;
+/// Checks the contents of a sample, and then writes to some of its keys.
+pub async fn check(cluster: &SampleCluster) {
+    check_record(cluster).await;
     check_contents(cluster).await;
     for mut resp in cluster.connect().await {
         resp.expect(READS).await;
@@ -111,10 +107,9 @@ pub async fn check(cluster: &SampleCluster, version: u64) {
     }
 }
 
-/// Checks that the cluster has kept its version, its circles and its policies.
-async fn check_record(cluster: &SampleCluster, version: u64) {
+/// Checks that the cluster has kept its circles and its policies.
+async fn check_record(cluster: &SampleCluster) {
     let status: Value = serde_json::from_str(&cluster.cli("status --output json").await).expect("JSON");
-    assert_eq!(status["cluster_version"], version);
     assert_eq!(status["nodes"][0]["counters"]["cluster_circles"], 1);
     let listed: Value = serde_json::from_str(&cluster.cli("policy list --output json").await).expect("JSON");
     let policies = json!([

@@ -82,7 +82,7 @@ fn the_stores_hold_checkpoints_votes_operation_ids_indexes_and_users() {
 }
 
 async fn check(cluster: &SampleCluster) {
-    release_542bf59b::check(cluster, 10).await;
+    release_542bf59b::check(cluster).await;
     let numbers = |range: std::ops::Range<u32>, prefix: &str, moved: u32| {
         range.filter(|number| *number != moved).map(|number| format!("{prefix}{number}")).collect::<Vec<_>>().join(" ")
     };

@@ -11,7 +11,7 @@ use tidewater::Client;
 use tidewater::storage::{DataFolder, RocksOptions, RocksStore, Space, Storage};
 
 use crate::common::{Cli, Cluster, Output, PROGRAM, command, output_within, until_some};
-use crate::compat::checks::until_scrubbed_clean;
+use crate::compat::checks::{until_migrated, until_scrubbed_clean};
 use crate::compat::resp::Resp;
 
 /// The time limit for any one step.
@@ -170,10 +170,14 @@ impl SampleCluster {
         until_some("the node answers", WAIT_MAX, async || Resp::connect(&self.nodes.node(number).resp).await.ok()).await
     }
 
-    /// Waits until the nodes are in sync, and requires a clean scrub. Then ends the nodes before their folder is removed.
+    /// Waits until the nodes are in sync, and requires a clean scrub and the current version and format. Then ends the nodes
+    /// before their folder is removed.
     pub async fn finish(self) {
         self.until_in_sync().await;
         until_scrubbed_clean(&self.command_line).await;
+        for node in self.nodes.local.nodes() {
+            until_migrated(&node.http, &self.folder.path().join(&node.name)).await;
+        }
         drop(self.nodes);
     }
 }

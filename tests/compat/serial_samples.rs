@@ -7,9 +7,6 @@
 //! `after.txt`. That node finally got the same policy in database 3, ran four writes with `TW.ID` there, and was killed
 //! with SIGKILL.
 
-use std::fs;
-
-use serde_json::Value;
 use tidewater::data::id::Namespace;
 use tidewater::data::path::parse_row_key;
 use tidewater::storage::{DataFolder, RocksOptions, RocksStore, Space, Storage};
@@ -17,13 +14,8 @@ use tidewater::storage::{DataFolder, RocksOptions, RocksStore, Space, Storage};
 use crate::compat::backup::{EXPIRY_MS, check_contents};
 use crate::compat::sample_cluster::{SampleCluster, copy_of, verify_backup};
 
-/// Each sample store, with its cluster version and store format.
-const STORES: &[(&str, u64, u64)] = &[
-    // Written by commit 6b03212.
-    ("store-6b03212", 7, 8),
-    // Written by commit 4a37897.
-    ("store-4a37897", 8, 9),
-];
+/// The stores of format 8 and format 9, each named after the commit that wrote it.
+const STORES: [&str; 2] = ["store-6b03212", "store-4a37897"];
 
 /// The reads of every key that `last.txt` wrote.
 const READS: &[(&str, &str)] = &[
@@ -78,12 +70,10 @@ const RETRIED: &[(&str, &str)] = &[
 
 #[tokio::test]
 async fn a_node_serves_everything_in_each_store() {
-    for &(sample, version, format) in STORES {
+    for sample in STORES {
         let cluster = SampleCluster::open(sample).await;
         cluster.connect().await[0].expect(RETRIED).await;
-        check(&cluster, version).await;
-        let marker = fs::read_to_string(cluster.folder.path().join("n1/tidewater.toml")).unwrap();
-        assert!(marker.contains(&format!("format = {format}\n")), "{marker}");
+        check(&cluster).await;
         cluster.finish().await;
     }
 }
@@ -91,7 +81,7 @@ async fn a_node_serves_everything_in_each_store() {
 /// Without these records, the test above would not show that a node accepts them.
 #[test]
 fn each_store_holds_votes_and_stored_replies() {
-    for (sample, ..) in STORES {
+    for sample in STORES {
         let folder = copy_of(sample);
         let path = DataFolder::store_in(&folder.path().join("n1"));
         let store = RocksStore::open(&path, RocksOptions::default()).unwrap();
@@ -113,7 +103,7 @@ fn each_store_holds_votes_and_stored_replies() {
 #[tokio::test]
 async fn a_cluster_restored_from_the_backup_serves_everything() {
     let cluster = SampleCluster::restore("backup-6b03212").await;
-    check(&cluster, 7).await;
+    check(&cluster).await;
     cluster.finish().await;
 }
 
@@ -122,8 +112,8 @@ async fn the_backup_passes_verification() {
     verify_backup("backup-6b03212").await;
 }
 
-/// Checks the contents that all samples share, and that the cluster has kept the sample's version.
-async fn check(cluster: &SampleCluster, version: u64) {
+/// Checks the contents that all samples share, and then writes to some of the keys.
+async fn check(cluster: &SampleCluster) {
     check_contents(cluster).await;
     for mut resp in cluster.connect().await {
         resp.expect(READS).await;
@@ -132,6 +122,4 @@ async fn check(cluster: &SampleCluster, version: u64) {
     resp.expect(WRITES).await;
     let receipt = resp.call("TW.RECEIPT").await;
     assert!(receipt.contains("position"), "the policy did not make the last command serial: {receipt}");
-    let status: Value = serde_json::from_str(&cluster.cli("status --output json").await).expect("JSON");
-    assert_eq!(status["cluster_version"], version);
 }

@@ -36,7 +36,7 @@ use tidewater::storage::{DataFolder, RocksOptions, RocksStore, Space, Storage};
 use tidewater::wire::codec;
 
 use crate::common::{Cli, PROGRAM};
-use crate::compat::checks::until_scrubbed_clean;
+use crate::compat::checks::{CLUSTER_VERSION, STORE_FORMAT, format_of, until_scrubbed_clean};
 use crate::compat::release;
 
 const CLUSTER: &str = "compat";
@@ -125,6 +125,10 @@ async fn a_node_serves_everything_in_a_format_6_store() {
     let cli = Cli { program: PROGRAM.into(), seeds, folder: directory.path().to_owned() };
     cli.run("status --wait in-sync --timeout 90s").await.expect(0);
     until_scrubbed_clean(&cli).await;
+    for (node, config) in [&n1, &n2, &n3].into_iter().zip(&configs) {
+        let version = node.handle().status().await.counters["cluster_version"];
+        assert_eq!((version, format_of(&config.data)), (CLUSTER_VERSION, STORE_FORMAT), "{}", config.name);
+    }
     let stopped = tokio::join!(n1.stop(), n2.stop(), n3.stop());
     assert!(matches!(stopped, (Ok(()), Ok(()), Ok(()))), "{stopped:?}");
 }
@@ -134,29 +138,28 @@ async fn a_node_serves_everything_in_a_format_6_store() {
 /// keys.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_serves_everything_in_a_format_7_store() {
-    check_finalized_store("version-6/format-7", 6, 2).await;
+    check_finalized_store("version-6/format-7", 2).await;
 }
 
 /// `version-7/format-8` is the format 7 directory after another `upgrade finalize`. A second node joined, and n1 was wiped
 /// and received its partitions as snapshots. The second node was then removed, and n1 was killed with SIGKILL.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_serves_everything_in_a_format_8_store() {
-    check_finalized_store("version-7/format-8", 7, 4).await;
+    check_finalized_store("version-7/format-8", 4).await;
 }
 
-async fn check_finalized_store(sample: &str, cluster_version: u64, layout: u64) {
+async fn check_finalized_store(sample: &str, layout: u64) {
     let directory = tempfile::tempdir().unwrap();
     copy(&Path::new(env!("REPOSITORY")).join("tests/compat").join(sample), &directory.path().join("n1"));
     let [config, ..] = configs(directory.path());
     let n1 = Host::start(&config).await.expect("the finalized store opens");
     let status = n1.handle().status().await;
-    assert_eq!((status.counters["cluster_version"], status.layout, status.peers.len()), (cluster_version, layout, 0));
+    assert_eq!((status.counters["cluster_version"], status.layout, status.peers.len()), (CLUSTER_VERSION, layout, 0));
     for (name, owners) in [("flushed", [0, 1]), ("logged", [0, 2]), ("hinted", [1, 2])] {
         assert_eq!(mismatches(&n1, &prefix(&config.layout, name, owners)).await, Vec::<String>::new());
     }
     n1.stop().await.unwrap();
-    let format = format!("format = {}", cluster_version + 1);
-    assert!(fs::read_to_string(config.data.join("tidewater.toml")).unwrap().contains(&format));
+    assert_eq!(format_of(&config.data), STORE_FORMAT);
 }
 
 /// This build reads every record of the store, and would write the same bytes for it.
