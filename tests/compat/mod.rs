@@ -4,6 +4,7 @@
 //! existing stores or backups.
 
 mod backup;
+mod checks;
 mod config;
 mod encodings;
 mod placement;
@@ -12,8 +13,10 @@ mod release;
 mod release_542bf59b;
 mod release_91e5e12c;
 mod resp;
+mod sample_acb5bda8;
 mod sample_cluster;
 mod serial_samples;
 mod store;
 mod stream_sample;
 mod superseded_sample;
+mod unfinished_work;
