@@ -1,4 +1,4 @@
-# Builds the manual as a site, and checks its links and its length.
+# Builds the manual as a site, and checks its links.
 
 MDBOOK_DIR := $(abspath $(TARGET_DIR))/mdbook
 MDBOOK_PATH := $$PATH:$(MDBOOK_DIR)/bin

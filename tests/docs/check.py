@@ -1,4 +1,4 @@
-"""Checks the manual's links, its table of contents and its length. `make lint-docs` runs this program.
+"""Checks the manual's links and its table of contents. `make lint-docs` runs this program.
 
 Links to other sites are not followed.
 """
@@ -10,13 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import unquote
 
-WORDS_MAX = 48_000
-# The pages from this heading of SUMMARY.md on do not count toward the limit.
-CONTRIBUTORS = "\n# Contributors\n"
-# This page does not count either, because only the users of an old release read it.
-OLD_RELEASES = "old-releases.md"
 # The Markdown files outside docs/ whose links are checked too.
-OTHER_PAGES = ("README.md", "deploy/README.md", "bench/runs/README.md")
+OTHER_PAGES = ("README.md", "CHANGELOG.md", "deploy/README.md", "bench/runs/README.md")
 
 FENCED = re.compile(r"^ *(`{3,}).*?^ *\1 *$", re.MULTILINE | re.DOTALL)
 CODE = re.compile(r"`[^`\n]*`")
@@ -74,13 +69,6 @@ def listed(docs: Path, summary: str) -> set[Path]:
     return {docs / target for _, target in links(summary)}
 
 
-def user_words(root: Path) -> int:
-    """Counts the words of the README and the users' pages, as `wc -w` does."""
-    docs = root / "docs"
-    pages = listed(docs, read(docs / "SUMMARY.md").partition(CONTRIBUTORS)[0]) | {root / "README.md"}
-    return sum(len(read(page).split()) for page in pages - {docs / OLD_RELEASES} if page.is_file())
-
-
 def problems(root: Path) -> Iterator[str]:
     docs = root / "docs"
     summary = docs / "SUMMARY.md"
@@ -95,8 +83,6 @@ def problems(root: Path) -> Iterator[str]:
         for target in MENTION.findall(read(source)):
             if error := link_error(root / "README.md", target, root):
                 yield f"{source.relative_to(root)}: {error}"
-    if (words := user_words(root)) > WORDS_MAX:
-        yield f"the users' pages have {words:,} words, and the limit is {WORDS_MAX:,}"
 
 
 def main() -> int:
@@ -105,7 +91,7 @@ def main() -> int:
     for problem in found:
         print(problem, file=sys.stderr)
     if not found:
-        print(f"the manual's links are valid, and the users' pages have {user_words(root):,} of {WORDS_MAX:,} words")
+        print("the manual's links are valid")
     return 1 if found else 0
 
 

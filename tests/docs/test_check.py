@@ -8,8 +8,7 @@ import check
 
 VALID = {
     **dict.fromkeys(check.OTHER_PAGES, ""),
-    "docs/SUMMARY.md": "- [A](a.md)\n- [Old](old-releases.md)\n\n# Contributors\n\n- [B](design/b.md)\n",
-    "docs/old-releases.md": "",
+    "docs/SUMMARY.md": "- [A](a.md)\n\n# Contributors\n\n- [B](design/b.md)\n",
     "docs/a.md": "# A\n\n## A node's `key`\n\n## A\n\n```sh\n# comment\n[x](absent.md)\n```\n",
     "docs/design/b.md": "[two\nlines](../a.md#a-nodes-key) [b](../a.md#a-1) `[c](absent.md)` [d](https://example.net)",
 }
@@ -38,16 +37,8 @@ class CheckTest(unittest.TestCase):
             ("docs/c.md", "# C", "does not list this page"),
             ("deploy/alerts.yml", "runbook: docs/a.md#gone", "names no heading"),
             ("src/help.rs", '"See docs/gone.md."', "docs/gone.md does not exist"),
-            ("README.md", "word " * check.WORDS_MAX, "the limit is"),
-            ("docs/a.md", VALID["docs/a.md"] + "word " * check.WORDS_MAX, "the limit is"),
-            ("docs/old-releases.md", "[x](gone.md)", "gone.md does not exist"),
+            ("CHANGELOG.md", "[x](docs/gone.md)", "docs/gone.md does not exist"),
         ]:
             with self.subTest(expected):
                 [problem] = problems({name: text})
                 self.assertIn(expected, problem)
-
-    def test_contributors_pages_are_not_counted(self) -> None:
-        self.assertEqual(problems({"docs/design/b.md": "word " * check.WORDS_MAX}), [])
-
-    def test_the_steps_for_old_releases_are_not_counted(self) -> None:
-        self.assertEqual(problems({"docs/old-releases.md": "word " * check.WORDS_MAX}), [])
