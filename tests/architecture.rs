@@ -309,7 +309,7 @@ fn a_part_of_the_coordinator_cannot_reach_the_state_of_another() {
 }
 
 #[test]
-fn only_the_carriers_know_the_texts_that_steer_retries() {
+fn no_retry_depends_on_the_text_of_an_error() {
     let is_checked = |source: &&Source| !source.is_test() && ["node", "client"].map(Some).contains(&source.layer());
     let mut violations = Vec::new();
     for source in sources().iter().filter(is_checked) {
@@ -323,7 +323,8 @@ fn only_the_carriers_know_the_texts_that_steer_retries() {
                 line.split("cause == ").skip(1).any(|rest| !rest.split(' ').take(1).any(|it| it.contains("::")));
             let reads_text = ["cause.contains", "cause.starts_with", "cause.ends_with"];
             if equals_error || equals_text || reads_text.iter().any(|test| line.contains(test)) {
-                violations.push(format!("src/{}:{at}: the text of an error is compared; use its Signal", source.name));
+                violations
+                    .push(format!("src/{}:{at}: the text of an error is compared; match its variant", source.name));
             }
         }
     }

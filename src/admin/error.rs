@@ -5,7 +5,6 @@ use std::io;
 use thiserror::Error;
 
 use crate::client::ClientError;
-use crate::data::failure::Failure;
 use crate::data::id::OpId;
 use crate::data::op::{Outcome, RequestError};
 use crate::host::backup::BackupError;
@@ -93,10 +92,10 @@ impl CliError {
             CliError::Usage { .. } => EXIT_USAGE,
             CliError::Client { error } if error.outcome() == Outcome::Unknown => EXIT_UNKNOWN,
             CliError::NotSent { .. } => EXIT_UNKNOWN,
-            CliError::Client { error } => match error.failure() {
-                Some(Failure::NotFinalized(_) | Failure::Invalid(_)) => EXIT_USAGE,
-                Some(Failure::Request(RequestError::BadConsistency(_))) => EXIT_USAGE,
-                Some(Failure::Denied(_) | Failure::Request(_)) | None => EXIT_FAILED,
+            CliError::Client { error } => match error.refusal() {
+                Some(RequestError::Invalid(_) | RequestError::BadConsistency(_)) => EXIT_USAGE,
+                Some(RequestError::BadSession(_) | RequestError::Conflict(_)) => EXIT_USAGE,
+                _ => EXIT_FAILED,
             },
             CliError::Failed { .. } | CliError::Io { .. } => EXIT_FAILED,
         }

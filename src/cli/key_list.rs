@@ -3,7 +3,6 @@
 use std::process::ExitCode;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
 use serde_json::json;
 use tokio::sync::Mutex;
 
@@ -14,13 +13,10 @@ use super::{CliError, connect, print};
 use crate::api::resp::protocol::glob::Matcher;
 use crate::client::Client;
 use crate::data::id::Namespace;
-use crate::data::op::Kind;
 use crate::data::types::Type;
 use crate::transfer::overload::OverloadQueue;
 
 const PAGE_KEYS: u32 = 1_000;
-/// The most keys whose types are read at once.
-const READS_MAX: usize = 32;
 
 pub(super) async fn run(args: KeyListArgs, namespace: Namespace) -> Result<ExitCode, CliError> {
     let client = connect::to_seeds(&args.connect, args.reads.consistency()).await?.in_namespace(namespace);
@@ -36,36 +32,22 @@ async fn list(client: &Client, args: &KeyListArgs) -> Result<(), CliError> {
     while let Some(page) = queue.run(|| async move { scan.lock().await.next_page().await }).await? {
         let matching = Matcher::default().filter(args.pattern.as_ref(), page, |(key, _)| &key.bytes);
         let matching = matching.map_err(|refusal| CliError::failed(refusal.trim_start_matches("ERR ")))?;
-        for chunk in matching.chunks(READS_MAX) {
-            let lines = try_join_all(chunk.iter().map(|(key, kind)| line(client, &queue, args, &key.bytes, *kind)));
-            let lines: Vec<String> = lines.await?.into_iter().flatten().take(left).collect();
-            print(&lines.concat())?;
-            left -= lines.len();
-            if left == 0 {
-                return Ok(());
-            }
+        let lines: Vec<String> =
+            matching.iter().filter_map(|(key, kind)| line(args, &key.bytes, *kind)).take(left).collect();
+        print(&lines.concat())?;
+        left -= lines.len();
+        if left == 0 {
+            break;
         }
     }
     Ok(())
 }
 
 /// Returns the line for a scanned key, or `None` if the key does not have the wanted type.
-async fn line(
-    client: &Client,
-    queue: &OverloadQueue,
-    args: &KeyListArgs,
-    key: &Bytes,
-    kind: Kind,
-) -> Result<Option<String>, CliError> {
-    let is_json = args.connect.output == Output::Json;
-    // A scan reports lists, streams, sorted sets and HyperLogLogs as hashes.
-    let found = match kind == Kind::Hash && (is_json || args.type_name.is_some()) {
-        true => queue.run(|| client.types(key)).await?.value.first().copied(),
-        false => Some(Type::from(kind)),
-    };
-    let name = found.map(Type::name).filter(|name| args.type_name.as_deref().is_none_or(|wanted| wanted == *name));
-    Ok(name.map(|name| match is_json {
-        true => format!("{}\n", json!({ "key": json_bytes(key), "type": name })),
+fn line(args: &KeyListArgs, key: &Bytes, kind: Type) -> Option<String> {
+    let is_wanted = args.type_name.as_deref().is_none_or(|wanted| wanted == kind.name());
+    is_wanted.then(|| match args.connect.output == Output::Json {
+        true => format!("{}\n", json!({ "key": json_bytes(key), "type": kind.name() })),
         false => format!("{}\n", one_line(key)),
-    }))
+    })
 }

@@ -4,9 +4,8 @@ use std::ops::Deref;
 
 use super::CliError;
 use super::args::terms::TermsArgs;
-use crate::client::{Answer, Client, ClientError, Proof, ProofError, TermsError, WithProof};
+use crate::client::{Answer, Client, ClientError, Proof, WithProof};
 use crate::data::choices::Choices;
-use crate::data::op::Outcome;
 
 /// An answer with its proof.
 pub(super) struct Proven<T> {
@@ -26,15 +25,8 @@ impl<T> Deref for Proven<T> {
 pub(super) async fn prove<T>(
     call: impl Future<Output = Result<Answer<T>, ClientError>>,
 ) -> Result<Proven<T>, CliError> {
-    match call.with_proof().await {
-        Ok((answer, proof)) => Ok(Proven { answer, proof }),
-        Err(ProofError { error, terms: Some(cause @ TermsError::Behind(_)) })
-            if error.outcome() != Outcome::Unknown =>
-        {
-            Err(CliError::failed(cause.to_string()))
-        }
-        Err(failure) => Err(failure.error.into()),
-    }
+    let (answer, proof) = call.with_proof().await.map_err(ClientError::from)?;
+    Ok(Proven { answer, proof })
 }
 
 impl TermsArgs {

@@ -3,7 +3,7 @@
 use thiserror::Error;
 
 use crate::data::consistency::Receipt;
-use crate::data::failure::{ErrorKind, Failure};
+use crate::data::failure::ErrorKind;
 use crate::data::id::OpId;
 use crate::data::op::{Outcome, RequestError, Response};
 use crate::wire::client::ServerFrame;
@@ -133,11 +133,6 @@ impl ClientError {
     /// Returns the general cause of the node's error, or [`ErrorKind::Other`] if this is not [`ClientError::Refused`].
     pub fn kind(&self) -> ErrorKind {
         self.refusal().map_or(ErrorKind::Other, RequestError::kind)
-    }
-
-    /// Returns the exact cause of the node's error if this is [`ClientError::Refused`].
-    pub(crate) fn failure(&self) -> Option<Failure> {
-        self.refusal().map(Failure::of)
     }
 
     /// Returns true if the same call may succeed later.

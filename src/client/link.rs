@@ -17,9 +17,9 @@ use tokio::sync::oneshot::error::RecvError;
 use tokio::time::{Instant, timeout};
 
 use super::lease::Leases;
+use crate::data::failure::Overload;
 use crate::data::op::{RequestError, Response};
 use crate::net::entropy;
-use crate::wire::carriers::signal::Signal;
 use crate::wire::client::{ClientFrame, ServerFrame};
 use crate::wire::codec;
 use crate::wire::transit::{self, ClientLease};
@@ -345,17 +345,15 @@ fn is_refusal(message: &ServerFrame) -> bool {
 }
 
 fn is_expired_in_transit(message: &ServerFrame) -> bool {
-    matches!(message, ServerFrame::Response { response, .. } if response.signal() == Some(Signal::ExpiredInTransit))
+    matches!(message, ServerFrame::Response { response, .. } if response.overload() == Some(&Overload::ExpiredInTransit))
 }
 
 /// Returns true if an error before the deadline is due to the write's lease. A serial write, and one that needed a later
 /// timestamp, report that as a timeout. A prompt timeout comes from a node that is cut off.
 fn is_cut_short(message: &ServerFrame, lease: ClientLease, took_us: u64) -> bool {
     let ServerFrame::Response { response: Response { result: Err(error), .. }, .. } = message else { return false };
-    match error {
-        RequestError::Timeout { .. } => took_us >= lease.lease_us() / 2,
-        _ => error.signal() == Some(Signal::LeaseEnded),
-    }
+    matches!(error, RequestError::Overloaded(Overload::LeaseEnded))
+        || error.is_unanswered() && took_us >= lease.lease_us() / 2
 }
 
 impl Drop for Link {
@@ -683,7 +681,7 @@ mod tests {
             is_cut_short(&ServerFrame::plain(1, response), ClientLease::new(0, 0), took_us)
         };
         let timed_out = || RequestError::Timeout { needed: 2, got: 1, missing: Vec::new(), mutation: true };
-        assert!(is_lapse(RequestError::lease_ended(), 0) && is_lapse(timed_out(), 88_000));
+        assert!(is_lapse(Overload::LeaseEnded.into(), 0) && is_lapse(timed_out(), 88_000));
         assert!(!is_lapse(RequestError::WrongType, 88_000) && !is_lapse(timed_out(), 1_000));
     }
 
@@ -724,7 +722,7 @@ mod tests {
             ClientFrame::plain(ticket, Request { timeout_us, ..Request::new(Key::new("k"), Op::Get) })
         };
         let reject = async {
-            let response = Response { result: Err(RequestError::expired_in_transit()), receipt: Default::default() };
+            let response = Response { result: Err(Overload::ExpiredInTransit.into()), receipt: Default::default() };
             let ticket = id.load(Ordering::Relaxed);
             link.shared.on_frames(vec![codec::encode_message(&ServerFrame::plain(ticket, response))]);
         };

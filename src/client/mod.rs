@@ -76,7 +76,7 @@ use crate::data::decimal::Decimal;
 pub use crate::data::failure::ErrorKind;
 use crate::data::id::{Namespace, NodeId, OpId, Partition};
 use crate::data::op::{
-    Condition, DeadlineCondition, Key, KeyLocation, Kind, Op, Reply, Request, ScanPage, ScanRequest, SetExpiry,
+    Condition, DeadlineCondition, Key, KeyLocation, Op, Reply, Request, ScanPage, ScanRequest, SetExpiry,
 };
 use crate::data::scan_rounds::{NARROW_ROUND, OrderedScan};
 pub use crate::data::terms::{Proof, TermsError};
@@ -307,20 +307,15 @@ impl Client {
         Ok(Answer { value: result.reply, receipt: result.receipt, op_id: request.op_id, attempts: result.attempts })
     }
 
-    /// Returns the key's data type, or `None` if the key does not exist. A list, a sorted set or a HyperLogLog is
-    /// reported as a hash; see [`Client::types`].
-    pub async fn kind(&self, key: impl AsRef<[u8]>) -> Result<Answer<Option<Kind>>, ClientError> {
+    /// Returns the key's data type, or `None` if the key does not exist.
+    pub async fn kind(&self, key: impl AsRef<[u8]>) -> Result<Answer<Option<Type>>, ClientError> {
         let answer = self.request(key, Op::Kind).await?;
-        sorted_sets::decode(answer, "a kind", |reply| Some(Type::of_reply(reply)?.first().map(|first| first.kind())))
+        sorted_sets::decode(answer, "a kind", |reply| Some(Type::of_reply(reply)?.first().copied()))
     }
 
-    /// Returns every data type that the key holds, in the order of [`Kind`]. Concurrent writes can leave several.
-    pub async fn kinds(&self, key: impl AsRef<[u8]>) -> Result<Answer<Vec<Kind>>, ClientError> {
-        Ok(self.types(key).await?.map(|types| {
-            let mut kinds: Vec<Kind> = types.into_iter().map(Type::kind).collect();
-            kinds.dedup();
-            kinds
-        }))
+    /// Returns every data type that the key holds, as [`Client::types`] does.
+    pub async fn kinds(&self, key: impl AsRef<[u8]>) -> Result<Answer<Vec<Type>>, ClientError> {
+        self.types(key).await
     }
 
     /// Returns true if the key exists.
@@ -703,7 +698,7 @@ pub struct Scan {
 impl Scan {
     /// Returns the next page of keys with their types, or `None` after the last partition. A page may be empty. After
     /// an error, calling this again retries the same page.
-    pub async fn next_page(&mut self) -> Result<Option<Vec<(Key, Kind)>>, ClientError> {
+    pub async fn next_page(&mut self) -> Result<Option<Vec<(Key, Type)>>, ClientError> {
         if let Some(round) = self.pages.next_round(self.seen, self.limit as usize) {
             // The requests leave together, so each node runs its share as one round.
             let read =

@@ -59,8 +59,7 @@ impl<T, F: Future<Output = Result<T, ClientError>>> Future for Proving<F> {
         Poll::Ready(match result {
             Ok(answer) => Ok((answer, proof)),
             Err(error) => {
-                // The call's error may come from another attempt than its proof.
-                let terms = proof.error.filter(|terms| error.refusal() == Some(&RequestError::from(terms.clone())));
+                let terms = error.refusal().and_then(RequestError::terms);
                 Err(ProofError { error, terms })
             }
         })
@@ -69,7 +68,7 @@ impl<T, F: Future<Output = Result<T, ClientError>>> Future for Proving<F> {
 
 /// The error of a call that was made [`with_proof`](WithProof::with_proof).
 #[derive(Debug, thiserror::Error)]
-#[error("{}", terms.as_ref().map_or_else(|| error.to_string(), ToString::to_string))]
+#[error("{error}")]
 #[non_exhaustive]
 pub struct ProofError {
     /// The call's usual error, which says whether a write may have been applied.

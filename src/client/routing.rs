@@ -311,7 +311,7 @@ mod tests {
             |node: &str| RequestError::StoreFailed { node: node.into(), cause: "broken".into(), mutation: false };
         assert!(is_out_of_service(&failed("n1"), "n1") && !is_out_of_service(&failed("n2"), "n1"));
         assert!(is_out_of_service(&RequestError::Stopping { node: "n1".into() }, "n1"));
-        assert!(!is_out_of_service(&RequestError::Overloaded("n1".into()), "n1"));
+        assert!(!is_out_of_service(&RequestError::overloaded("n1"), "n1"));
     }
 
     #[test]

@@ -8,7 +8,6 @@ use crate::data::types::Type;
 
 impl Client {
     /// Returns every data type that the key holds, in the order of [`Type`]. Concurrent writes can leave several.
-    /// Unlike [`Client::kinds`], this call tells lists, sorted sets and HyperLogLogs from hashes.
     pub async fn types(&self, key: impl AsRef<[u8]>) -> Result<Answer<Vec<Type>>, ClientError> {
         decode(self.request(key, Op::Kinds).await?, "types", Type::of_reply)
     }

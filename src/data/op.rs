@@ -9,8 +9,11 @@ use thiserror::Error;
 
 use super::consistency::{Consistency, Level, Receipt};
 use super::decimal::Decimal;
-use super::extended::{self, Access, Extended, Tag};
+use super::extended::{self, Access, Extended};
+pub use super::failure::{Busy, Invalid, Overload};
 use super::id::{Namespace, NodeId, OpId, Partition};
+pub use super::stream::StreamError;
+pub use super::types::Type;
 
 /// A key in a namespace.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -64,22 +67,6 @@ pub enum DeadlineCondition {
     Greater,
     /// Only if the new expiry is earlier than the current one (`LT`).
     Less,
-}
-
-/// The data type of a key. Concurrent writes can leave one key holding several types; `TYPE` then reports the first in
-/// this order.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Kind {
-    /// A last-writer-wins string, or a counter.
-    String,
-    /// A set in which an add wins over a concurrent removal.
-    Set,
-    /// A map from fields to strings or counters.
-    Hash,
-    /// A multi-value register, which keeps all concurrently written values.
-    Siblings,
-    /// A boolean in which enabling wins over a concurrent disabling.
-    Flag,
 }
 
 /// An operation on one key. Each variant names the [`Reply`] that it returns.
@@ -437,9 +424,9 @@ pub enum Reply {
         context: Bytes,
     },
     /// The key's type, or `None` if the key is absent.
-    Kind(Option<Kind>),
-    /// Every type that the key holds, in the order of [`Kind`].
-    Kinds(Vec<Kind>),
+    Kind(Option<Type>),
+    /// Every type that the key holds, in the order of [`Type`].
+    Kinds(Vec<Type>),
     /// `None` if the key is absent, `Some(None)` if it never expires, otherwise its expiry as Unix time in
     /// milliseconds.
     Deadline(Option<Option<u64>>),
@@ -455,7 +442,9 @@ pub enum Outcome {
 }
 
 /// The reason why a request failed. [`RequestError::outcome`] says whether it may still have taken effect.
+// Stored replies contain this enum, so it grows only at its end.
 #[derive(Clone, PartialEq, Debug, Error, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum RequestError {
     /// The key holds a different data type than the operation needs.
     #[error("Operation against a key holding the wrong kind of value")]
@@ -512,8 +501,7 @@ pub enum RequestError {
     /// The sibling context is damaged or belongs to another key.
     #[error("the context is not one that was given out for this key: read the key and use the context it returns")]
     BadContext,
-    /// The cluster can never satisfy the requested consistency. The text says which option is at fault. This variant
-    /// also reports a denial, a feature that is not finalized, and invalid input: see [`RequestError::kind`].
+    /// The cluster can never satisfy the requested consistency. The text says which option is at fault.
     #[error("{0}")]
     BadConsistency(String),
     /// The operation ID's timestamp is outside the deduplication window, so a duplicate could not be detected.
@@ -546,9 +534,9 @@ pub enum RequestError {
         /// True for a write, whose outcome is then unknown.
         mutation: bool,
     },
-    /// A queue, buffer or disk is full, and the request was not applied. The text names the resource.
+    /// The node cannot run the request now, for example because a queue, buffer or disk is full. It was not applied.
     #[error("overloaded: {0}; retry after a pause")]
-    Overloaded(String),
+    Overloaded(Overload),
     /// A node's storage engine failed. The node serves no data until it is repaired and restarted.
     #[error("the store of {node} failed and is out of use until the node is repaired and restarted: {cause}")]
     StoreFailed {
@@ -595,6 +583,33 @@ pub enum RequestError {
     /// The node does not allow fault injection, or cannot inject the requested fault.
     #[error("no fault was injected: {0}")]
     FaultRefused(String),
+    /// The access rules refused the request. The text gives the reason.
+    #[error("NOPERM {0}")]
+    Denied(String),
+    /// The request itself is invalid, and was not applied.
+    #[error("{0}")]
+    Invalid(Invalid),
+    /// No reachable node has all that the session has read or written. The text says which nodes did not answer.
+    #[error("the reachable replicas are behind this session: {0}")]
+    Behind(String),
+    /// The session token is damaged, or belongs to another cluster.
+    #[error("the session token is invalid: {0}")]
+    BadSession(String),
+    /// The serial, age or session options contradict each other, the operation or the key's policy.
+    #[error("{0}")]
+    Conflict(String),
+    /// A retry is not applied, because an earlier attempt has or may have been, and that attempt's reply is not known.
+    #[error("the write was not repeated, and no reachable node has the reply to its first attempt")]
+    ReplyLost,
+    /// A retry cannot tell the other owners which entries its first attempt has removed.
+    #[error("the write was not repeated, and no reachable node knows which entries its first attempt removed")]
+    RemovalsLost,
+    /// A retry cannot replicate its first attempt, which has left the log and has changed a large collection.
+    #[error("the write was not repeated, and no reachable node knows which entries its first attempt changed")]
+    ChangesLost,
+    /// A write is not repeated, because an earlier attempt may have run and cannot be undone.
+    #[error("the write was not repeated, because an earlier attempt may have run at an owner that does not answer")]
+    AttemptUnknown,
 }
 
 fn at_once(entries: u64, bytes: u64) -> String {
@@ -654,15 +669,50 @@ impl RequestError {
     /// The error for a request whose client disconnected while it was queued. The request must not run, because the
     /// client may since have retried elsewhere and issued later writes.
     pub fn given_up() -> Self {
-        Self::Overloaded("request cancelled because the client disconnected; it was not executed".into())
+        Self::Overloaded(Overload::Cancelled)
     }
 
-    /// Returns the error code: the first word of the Redis error reply, and the label under which metrics count it.
+    /// Returns the error for a request that lacks the resource which `text` names.
+    pub(crate) fn overloaded(text: impl Into<String>) -> Self {
+        Self::Overloaded(Overload::Resource(text.into()))
+    }
+
+    /// Returns true if a retry has failed for lack of the result of an earlier attempt.
+    pub(crate) fn lacks_earlier_attempt(&self) -> bool {
+        matches!(self, Self::ReplyLost | Self::RemovalsLost | Self::ChangesLost | Self::AttemptUnknown)
+    }
+
+    /// Returns true if the request has waited in vain for replies or for the result of an earlier attempt. Its error code
+    /// is then `TIMEOUT`.
+    pub fn is_unanswered(&self) -> bool {
+        matches!(self, Self::Timeout { .. }) || self.lacks_earlier_attempt()
+    }
+
+    /// Returns true if the node cannot reach the replicas that the request needs. Its error code is then `NOREPLICAS`.
+    pub fn lacks_replicas(&self) -> bool {
+        matches!(self, Self::Unavailable { .. } | Self::Behind(_))
+    }
+
+    /// Like [`Self::word`], but names the errors of a session, as the RESP and HTTP frontends do.
+    pub(crate) fn exact_word(&self) -> &'static str {
+        match self {
+            Self::Behind(_) => "BEHIND",
+            Self::BadSession(_) => "BADSESSION",
+            _ => self.word(),
+        }
+    }
+
+    /// Returns the error code: the label under which metrics count the error, and the first word of the Redis error
+    /// reply. Only a denial and the errors of a session have a more exact word there.
     pub fn word(&self) -> &'static str {
         match self {
             RequestError::WrongType => "WRONGTYPE",
-            RequestError::Unavailable { .. } => "NOREPLICAS",
-            RequestError::Timeout { .. } => "TIMEOUT",
+            RequestError::Unavailable { .. } | RequestError::Behind(_) => "NOREPLICAS",
+            RequestError::Timeout { .. }
+            | RequestError::ReplyLost
+            | RequestError::RemovalsLost
+            | RequestError::ChangesLost
+            | RequestError::AttemptUnknown => "TIMEOUT",
             RequestError::Overloaded(_) => "OVERLOADED",
             RequestError::StoreFailed { .. } => "STOREFAILED",
             RequestError::ClockAhead { .. } => "CLOCKAHEAD",
@@ -682,6 +732,10 @@ impl RequestError {
             | RequestError::CollectionTooLarge { .. }
             | RequestError::BadConsistency(_)
             | RequestError::FaultRefused(_)
+            | RequestError::Denied(_)
+            | RequestError::Invalid(_)
+            | RequestError::BadSession(_)
+            | RequestError::Conflict(_)
             | RequestError::Protocol(_) => "ERR",
         }
     }
@@ -695,6 +749,7 @@ impl RequestError {
             // The coordinator stored the write before the replicas rejected it, so it may still spread.
             | RequestError::ClockAhead { .. }
             | RequestError::Protocol(_) => Outcome::Unknown,
+            _ if self.lacks_earlier_attempt() => Outcome::Unknown,
             _ => Outcome::NotApplied,
         }
     }
@@ -710,6 +765,9 @@ impl RequestError {
             RequestError::Unavailable { needed, reachable, missing } => {
                 RequestError::Timeout { needed, got: reachable, missing, mutation: true }
             }
+            RequestError::Behind(cause) => {
+                RequestError::Timeout { needed: 1, got: 0, missing: vec![cause], mutation: true }
+            }
             RequestError::StoreFailed { node, cause, .. } => RequestError::StoreFailed { node, cause, mutation: true },
             RequestError::Disconnected { node, .. } | RequestError::Stopping { node } => {
                 RequestError::Disconnected { node, mutation: true }
@@ -720,17 +778,17 @@ impl RequestError {
 
     /// Returns true if another attempt, possibly at another node, may succeed.
     pub fn retryable(&self) -> bool {
-        matches!(
-            self,
-            RequestError::Unavailable { .. }
-                | RequestError::Timeout { .. }
-                | RequestError::Overloaded(_)
-                | RequestError::StoreFailed { .. }
-                | RequestError::ClockAhead { .. }
-                | RequestError::Disconnected { .. }
-                | RequestError::Stopping { .. }
-                | RequestError::OutOfService { .. }
-        )
+        self.lacks_replicas()
+            || self.is_unanswered()
+            || matches!(
+                self,
+                RequestError::Overloaded(_)
+                    | RequestError::StoreFailed { .. }
+                    | RequestError::ClockAhead { .. }
+                    | RequestError::Disconnected { .. }
+                    | RequestError::Stopping { .. }
+                    | RequestError::OutOfService { .. }
+            )
     }
 }
 
@@ -746,11 +804,9 @@ pub struct Response {
 impl Response {
     /// Returns the error response that replaces this one when it exceeds the message size limit `bytes_max`.
     pub fn too_large(&self, bytes_max: u64) -> Response {
-        let tag = self.result.as_ref().ok().and_then(extended::reply_payload).map(|(tag, _)| tag);
         let error = match &self.result {
-            Ok(_) if tag == Some(Tag::TYPED) => RequestError::CollectionTooLarge { entries: 0, bytes: bytes_max },
             // A transaction or script may have written, so the error must have an unknown outcome.
-            Ok(_) if tag.is_some() => {
+            Ok(reply) if extended::reply_payload(reply).is_some() => {
                 RequestError::Protocol(format!("the reply exceeds {bytes_max} bytes (setting quic.frame_size_max)"))
             }
             // This may be the reply to a write that was applied, so the error must have an unknown outcome.
@@ -783,7 +839,7 @@ pub struct ScanRequest {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ScanPage {
     /// The keys with their types.
-    pub keys: Vec<(Key, Kind)>,
+    pub keys: Vec<(Key, Type)>,
     /// The value of [`ScanRequest::after`] for the next page, or `None` at the end of the partition.
     pub next: Option<u64>,
 }

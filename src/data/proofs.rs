@@ -9,15 +9,6 @@ impl Proof {
         self.policy.as_ref().map(|policy| &policy.prefix[..])
     }
 
-    /// Returns the error code of a failure for which the response's error has none.
-    pub(crate) fn error_code(&self) -> Option<&'static str> {
-        match self.error.as_ref()? {
-            TermsError::Behind(_) => Some("BEHIND"),
-            TermsError::BadSession(_) => Some("BADSESSION"),
-            TermsError::Conflict(_) | TermsError::NotFinalized => None,
-        }
-    }
-
     /// Updates the token `held` after a request that carried the token `sent`. The reply's token replaces an unchanged
     /// one, because a merge would bring back the entries that the node has dropped.
     pub(crate) fn advance(&self, held: &mut SessionToken, sent: Option<&SessionToken>) -> Result<(), TermsError> {
@@ -40,7 +31,6 @@ impl Proof {
             age_ms: later.age_ms.max(self.age_ms),
             session,
             time_ms: later.time_ms.or(self.time_ms),
-            error: later.error,
             policy: later.policy.or(self.policy),
         }
     }

@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use super::op::{Key, Kind, ScanPage};
+use super::op::{Key, ScanPage};
+use super::types::Type;
 
 /// The most partitions in a round of full pages.
 pub(crate) const NARROW_ROUND: u16 = 32;
@@ -55,7 +56,7 @@ impl OrderedScan {
     }
 
     /// Returns the keys of the next page if it has been read, and advances past them.
-    pub(crate) fn take_page(&mut self) -> Option<Vec<(Key, Kind)>> {
+    pub(crate) fn take_page(&mut self) -> Option<Vec<(Key, Type)>> {
         let ScanPage { keys, next } = self.current.take()?;
         self.after = next;
         if next.is_none() {
@@ -74,7 +75,7 @@ mod tests {
     /// Scans 1,024 partitions in pages of one key, checks the keys and their order, and returns the number of rounds.
     /// Only the first `answered` pages of each round succeed.
     fn rounds(width_max: u16, answered: usize, size: fn(u16) -> u64) -> usize {
-        let key = |partition: u16, at: u64| (Key::new(format!("{partition}-{at}")), Kind::String);
+        let key = |partition: u16, at: u64| (Key::new(format!("{partition}-{at}")), Type::String);
         let (mut scan, mut keys, mut rounds) = (OrderedScan::new(0..1_024, None, width_max), Vec::new(), 0);
         while !scan.rest.is_empty() {
             if let Some(round) = scan.next_round(keys.len(), 100) {

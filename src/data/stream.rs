@@ -203,14 +203,27 @@ impl StreamOp {
     }
 }
 
-/// The reason why a stream refuses an operation.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum StreamError {
+/// The reason why a stream refuses an operation. The texts are those of Redis, where it has the error.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum StreamError {
+    /// The ID of a new entry is not above the stream's last ID.
+    #[error("The ID specified in XADD is equal or smaller than the target stream top item")]
     IdTooSmall,
+    /// The stream's last ID is the highest possible one.
+    #[error("The stream has exhausted the last possible ID, unable to add more items")]
     Exhausted,
+    /// The ID of `XSETID` is below that of the last entry.
+    #[error("The ID specified in XSETID is smaller than the target stream top item")]
     BelowLastEntry,
+    /// The ID of `XSETID` is below that of a deleted entry.
+    #[error("The ID specified in XSETID is smaller than current max_deleted_entry_id")]
     BelowDeleted,
+    /// `XSETID` counts fewer added entries than the stream has.
+    #[error("The entries_added specified in XSETID is smaller than the target stream length")]
     TooFewAdded,
+    /// The name of a consumer group or a consumer is too long.
+    #[error("the name of a consumer group or a consumer may have at most 1024 bytes")]
     NameTooLong,
 }
 

@@ -104,15 +104,14 @@ pub struct Proof {
     pub session: Option<SessionToken>,
     /// The Unix time at which a serial command evaluated expiry.
     pub(crate) time_ms: Option<u64>,
-    /// The exact cause of a failure. The response holds the nearest [`RequestError`].
-    pub(crate) error: Option<TermsError>,
     /// The policy of the request's key. Only the response to a native client carries it, beside the proof.
     #[serde(skip)]
     pub(crate) policy: Option<Arc<KeyPolicy>>,
 }
 
-/// The reason why a request did not get the guarantee that it asked for. The request was not applied.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
+/// The reason why a request did not get the guarantee that it asked for. The request was not applied. This is a view of
+/// a [`RequestError`]; see [`RequestError::terms`].
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TermsError {
     /// No reachable node has all that the session has read or written. The text says which nodes did not answer.
@@ -136,11 +135,24 @@ impl TermsError {
     }
 }
 
+impl RequestError {
+    /// Returns the cause if the request has failed because of its serial, age or session options.
+    pub fn terms(&self) -> Option<TermsError> {
+        match self {
+            Self::Behind(cause) => Some(TermsError::Behind(cause.clone())),
+            Self::BadSession(cause) => Some(TermsError::BadSession(cause.clone())),
+            Self::Conflict(cause) => Some(TermsError::Conflict(cause.clone())),
+            _ => None,
+        }
+    }
+}
+
 impl From<TermsError> for RequestError {
     fn from(error: TermsError) -> Self {
         match error {
-            TermsError::Behind(missing) => Self::Unavailable { needed: 1, reachable: 0, missing: vec![missing] },
-            error => Self::BadConsistency(error.to_string()),
+            TermsError::Behind(cause) => Self::Behind(cause),
+            TermsError::BadSession(cause) => Self::BadSession(cause),
+            TermsError::Conflict(_) | TermsError::NotFinalized => Self::Conflict(error.to_string()),
         }
     }
 }

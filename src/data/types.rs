@@ -1,4 +1,4 @@
-//! The data types of keys, including those that the released [`Kind`] enum has no variant for.
+//! The data types of keys.
 //!
 //! Sorted sets, HyperLogLogs, lists and streams are stored as hash fields, under names that start with a reserved prefix.
 //! Replication, repair, expiry and garbage collection therefore treat them exactly like hashes.
@@ -11,8 +11,9 @@
 //! ```
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
-use super::op::{Kind, Op};
+use super::op::{Op, Reply};
 use super::path::{Component, Path};
 
 /// The start of every field name that clients may not use in a hash. It is not valid UTF-8.
@@ -26,7 +27,7 @@ pub(crate) const FIELD_COMPONENTS: &[Component] = &[Component::Field, Component:
 
 /// The data type of a key. Concurrent writes can leave one key holding several types; `TYPE` then reports the first in
 /// this order.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Type {
     /// A last-writer-wins string, or a counter.
@@ -50,7 +51,7 @@ pub enum Type {
 }
 
 impl Type {
-    /// Every type, with the byte that identifies it in replies and in reserved field names.
+    /// Every type, with the byte that identifies it in operations and in reserved field names.
     pub(crate) const CODES: [(Type, u8); 9] = [
         (Type::String, b's'),
         (Type::Set, b'e'),
@@ -63,14 +64,17 @@ impl Type {
         (Type::Stream, b't'),
     ];
 
-    /// Returns the [`Kind`] that storage and key scans use for this type: `Hash` for all types stored as fields.
-    pub fn kind(self) -> Kind {
-        match self {
-            Type::String => Kind::String,
-            Type::Set => Kind::Set,
-            Type::Hash | Type::SortedSet | Type::HyperLogLog | Type::List | Type::Stream => Kind::Hash,
-            Type::Siblings => Kind::Siblings,
-            Type::Flag => Kind::Flag,
+    /// Returns true if the type's data is stored as hash fields, so that only a row's name shows its type.
+    pub(crate) fn is_stored_in_fields(self) -> bool {
+        matches!(self, Type::Hash | Type::SortedSet | Type::HyperLogLog | Type::List | Type::Stream)
+    }
+
+    /// Returns the types in a reply to `Op::Kind` (at most one) or `Op::Kinds`, or `None` for any other reply.
+    pub(crate) fn of_reply(reply: &Reply) -> Option<Vec<Type>> {
+        match reply {
+            Reply::Kind(first) => Some(Vec::from_iter(*first)),
+            Reply::Kinds(types) => Some(types.clone()),
+            _ => None,
         }
     }
 
@@ -131,18 +135,6 @@ impl Type {
     pub(crate) fn entry(self, field: &Bytes) -> Option<Bytes> {
         let is_own = field.strip_prefix(RESERVED)?.first() == Some(&self.code());
         is_own.then(|| field.slice(RESERVED.len() + 1..))
-    }
-}
-
-impl From<Kind> for Type {
-    fn from(kind: Kind) -> Self {
-        match kind {
-            Kind::String => Type::String,
-            Kind::Set => Type::Set,
-            Kind::Hash => Type::Hash,
-            Kind::Siblings => Type::Siblings,
-            Kind::Flag => Type::Flag,
-        }
     }
 }
 

@@ -8,7 +8,6 @@ use super::member::Member;
 use super::telemetry::Scope;
 use super::{clock, runtime};
 use crate::data::acl::Action;
-use crate::data::failure::Failure;
 use crate::data::op::RequestError;
 use crate::node::feed::Call;
 use crate::wire::feed::{BLOCK_MS_MAX, Changes, POLL_MS, Query};
@@ -38,7 +37,7 @@ impl CursorMemory {
         let bytes = cursor.len() * MEMORY_PER_CURSOR_BYTE;
         match self.used.try_update(Relaxed, Relaxed, |used| (used < self.limit).then_some(used + bytes)) {
             Ok(_) => Ok(CursorCharge { memory: self, bytes }),
-            Err(_) => Err(RequestError::Overloaded("the memory for feed cursors is exhausted (setting memory)".into())),
+            Err(_) => Err(RequestError::overloaded("the memory for feed cursors is exhausted (setting memory)")),
         }
     }
 }
@@ -68,7 +67,7 @@ pub(crate) async fn changes(
     has_left: impl Fn() -> bool,
 ) -> Result<Changes, RequestError> {
     let caller = caller.map(|caller| caller.running(COMMAND));
-    let authorize = || caller.iter().try_for_each(|it| it.authorize(Action::Scan, COMMAND)).map_err(Failure::Denied);
+    let authorize = || caller.iter().try_for_each(|it| it.authorize(Action::Scan, COMMAND));
     authorize()?;
     let mut until_us = clock::mono_us() + query.block_ms.min(BLOCK_MS_MAX) * 1_000;
     loop {

@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn a_delete_that_meets_an_overload_after_its_first_page_may_be_retried() {
         let progress = Progress { any: true, spared: None, receipt: None, until_us: 0 };
-        let error = progress.answer(Err(RequestError::Overloaded("the request expired".into()))).result.unwrap_err();
+        let error = progress.answer(Err(RequestError::overloaded("the request expired"))).result.unwrap_err();
         assert!(error.retryable() && error.outcome() == Outcome::Unknown, "{error:?}");
     }
 }

@@ -217,7 +217,7 @@ impl Requester {
                 let proof =
                     self.terms.map(|terms| Box::new(Proof { policy: terms.policy, ..*proof.unwrap_or_default() }));
                 if let Some(observation) = &mut under_way.native {
-                    observation.finish(&response, proof.as_deref(), &link, now_us);
+                    observation.finish(&response, &link, now_us);
                 }
                 under_way.end(&response.result, now_us);
                 send_response(&link, ticket, response, proof);

@@ -54,7 +54,7 @@ impl RequestMetrics {
             Err(error) => self.count_refusal(error.word()),
         }
         // Refusals are immediate; including them would make an overloaded node look fast.
-        if matches!(result, Ok(_) | Err(RequestError::Timeout { .. })) {
+        if result.as_ref().err().is_none_or(RequestError::is_unanswered) {
             let bucket = TOOK_US.partition_point(|bound_us| *bound_us < took_us);
             self.took[bucket].fetch_add(1, Ordering::Relaxed);
             self.took_us.fetch_add(took_us, Ordering::Relaxed);
@@ -120,7 +120,7 @@ mod tests {
         let waits = requests.begin(1_000);
         requests.begin(1_000).end(&Ok(Reply::Bool(true)), 1_000 + TOOK_US[0]);
         requests.begin(1_000).end(&Ok(Reply::Bool(true)), 1_001 + TOOK_US[0]);
-        requests.begin(1_000).end(&Err(RequestError::Overloaded("the lane's queue is full".into())), 1_000);
+        requests.begin(1_000).end(&Err(RequestError::overloaded("the lane's queue is full")), 1_000);
         let late = RequestError::Timeout { needed: 2, got: 1, missing: Vec::new(), mutation: false };
         requests.begin(1_000).end(&Err(late), 1_000_000_000);
         let mut status = RequestStatus::default();

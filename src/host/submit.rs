@@ -13,7 +13,7 @@ use super::locks::lock;
 use super::paged_delete::{self, StepExecutor};
 use super::reply::{HungUp, Requester};
 use crate::data::acl::{Action, Denial};
-use crate::data::failure::Failure;
+use crate::data::failure::Overload;
 use crate::data::id::OpId;
 use crate::data::list::ListOp;
 use crate::data::op::{Key, Op, Request, RequestError, Response, ScanPage};
@@ -121,7 +121,7 @@ pub(super) fn answer_delete(
     }
     // The pages would outlast a lease, so the client must ask again without one.
     if requester.reply.lease_until_us().is_some() {
-        return requester.refuse(RequestError::lease_ended(), now_us);
+        return requester.refuse(Overload::LeaseEnded.into(), now_us);
     }
     let until_us = requester.reply.until_us(delete.timeout_us);
     tokio::spawn(async move {
@@ -140,7 +140,7 @@ fn needs_pages(response: &Response) -> bool {
 /// Returns the keys of a scanned page that `caller` may read. Fails if the caller has lost the right to scan, because
 /// the client would mistake a page with all keys filtered out for a complete result.
 pub(crate) fn check_page(caller: &Caller, page: Result<ScanPage, RequestError>) -> Result<ScanPage, RequestError> {
-    caller.authorize(Action::Scan, "scan").map_err(Failure::Denied)?;
+    caller.authorize(Action::Scan, "scan")?;
     let mut page = page?;
     if !caller.is_unrestricted() {
         page.keys.retain(|(key, _)| caller.allows(Action::Read(&key.bytes)));

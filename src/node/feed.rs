@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::feed_survey::Survey;
-use crate::data::failure::{Failure, Invalid};
+use crate::data::failure::Invalid;
 use crate::data::id::{Namespace, NodeId, Partition, hash64};
 use crate::data::op::{RequestError, ScanPage};
 use crate::ring::recovery::EPOCH_LEAP;
@@ -90,13 +90,13 @@ impl Call {
     pub fn new(query: &Query, view: &View) -> Result<Self, RequestError> {
         let (partitions, (shard, shards)) = (view.layout.partitions, query.shard);
         if query.namespace.0 >= Namespace::COUNT {
-            return Err(Failure::Invalid(Invalid::Namespace).into());
+            return Err(Invalid::Namespace.into());
         } else if shard >= shards || shards > partitions {
-            return Err(Failure::Invalid(Invalid::FeedShard).into());
+            return Err(Invalid::FeedShard.into());
         }
         let mut cursor = match query.cursor.as_str() {
             "0" | "$" => Cursor::default(),
-            text => Cursor::decode(text).ok_or(Failure::Invalid(Invalid::FeedCursor))?,
+            text => Cursor::decode(text).ok_or(Invalid::FeedCursor)?,
         };
         // After a restore or a recovery, new serial writes can have dots that the cursor already contains.
         let source =
@@ -202,7 +202,7 @@ impl Call {
             }
             return;
         }
-        let (mut answers, mut cause) = (BTreeMap::new(), RequestError::Overloaded("no lane has answered".into()));
+        let (mut answers, mut cause) = (BTreeMap::new(), RequestError::overloaded("no lane has answered"));
         for page in pages {
             match page.and_then(|page| feed_result::<Answers>(&page)) {
                 Ok(share) => answers.extend(share),

@@ -183,8 +183,8 @@ mod tests {
 
     /// Replies and notes expire within a day, so no sample store can pin them.
     #[test]
-    fn the_reply_of_a_pop_and_the_notes_keep_the_encodings_of_format_10() {
-        const REPLY: &[u8] = &[5, 0, 6, 2, 1, b'a', 1, b'b', 0, 0, 9, 2, 11, 12, 1, 13, 14, 15, 0];
+    fn the_reply_of_a_pop_and_the_notes_keep_their_encodings() {
+        const REPLY: &[u8] = &[7, 0, 6, 2, 1, b'a', 1, b'b', 0, 0, 9, 2, 11, 12, 1, 13, 14, 15, 0];
         let result = Ok(Reply::Members(vec!["a".into(), "b".into()]));
         let reply = StoredReply { result, unchanged: false, place: None };
         let popped = vec![
@@ -193,7 +193,9 @@ mod tests {
         ];
         assert_eq!(reply.encode_with(Some(9), &popped, &ShardOptions::new(NodeId(1))), REPLY);
         assert_eq!(StoredReply::decode_whole(&REPLY[..11]), Some((reply.clone(), 9, Vec::new())));
-        assert_eq!(StoredReply::decode_whole(REPLY), Some((reply, 9, popped)));
+        assert_eq!(StoredReply::decode_whole(REPLY), Some((reply.clone(), 9, popped.clone())));
+        const OF_FORMAT_10: &[u8] = &[5, 0, 6, 2, 1, b'a', 1, b'b', 0, 0, 9, 2, 11, 12, 1, 13, 14, 15, 0];
+        assert_eq!(StoredReply::decode_whole(OF_FORMAT_10), Some((reply, 9, popped)));
 
         let removal = RemovalNote { by: Some(OpId([7; 16])), elements: vec![(11, Hlc(12))] };
         assert_eq!(codec::encode(&removal), [&[5_u8, 1, 16][..], &[7; 16], &[1, 11, 12]].concat());

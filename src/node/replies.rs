@@ -11,18 +11,21 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::io::ShardOptions;
+use super::migrate;
 use super::removal_notes::Removed;
 use super::replica::{DotAllocator, RECENT_US};
 use super::types::mutations::Mutations;
 use crate::data::clock::Stamp;
+use crate::data::failure::Invalid;
 use crate::data::id::{Dot, Namespace, OpId, Partition, hash64};
 use crate::data::mutation::{Delta, Mutation};
 use crate::data::object::Object;
 use crate::data::op::{Condition, Key, Op, Reply, Request, RequestError, SetExpiry};
-use crate::data::path::{Component, Path, key_hash};
+use crate::data::path::{Component, Path};
 use crate::data::row::{Generation, Put, Row};
 use crate::ring::slot::{SLOTS, slot, slots_of};
 use crate::ring::view::View;
@@ -54,7 +57,7 @@ static SLOT_TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
     tags
 });
 
-/// The result of a write's first attempt. It is encoded by position, and is part of the store format.
+/// The result of a write's first attempt. It is encoded by position with the first byte 7, and is part of the store format.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct StoredReply {
     pub result: Result<Reply, RequestError>,
@@ -67,39 +70,47 @@ impl StoredReply {
     /// Returns the encoded reply, followed by `fingerprint` if there is one.
     pub fn encode(&self, fingerprint: Option<u64>, options: &ShardOptions) -> Bytes {
         let encode =
-            |reply: &Self| fingerprint.map_or_else(|| codec::encode(reply), |own| codec::encode(&(reply, own)));
+            |reply: &Self| fingerprint.map_or_else(|| codec::encode_v7(reply), |own| codec::encode_v7(&(reply, own)));
         let value = encode(self);
         if value.len() as u64 <= options.value_size_max + FRAMING_BYTES {
             return value;
         }
-        encode(&Self { result: Err(RequestError::reply_lost()), ..*self })
+        encode(&Self { result: Err(RequestError::ReplyLost), ..*self })
     }
 
     /// Like [`Self::encode`], followed by the elements that the write has `popped`, if there are any.
     pub(super) fn encode_with(&self, fingerprint: Option<u64>, popped: &[Removed], options: &ShardOptions) -> Bytes {
-        let whole = fingerprint.filter(|_| !popped.is_empty()).map(|own| codec::encode(&(self, own, popped)));
+        let whole = fingerprint.filter(|_| !popped.is_empty()).map(|own| codec::encode_v7(&(self, own, popped)));
         if let Some(whole) = whole.filter(|whole| whole.len() as u64 <= options.value_size_max + FRAMING_BYTES) {
             return whole;
         }
         let value = self.encode(fingerprint, options);
         // Encoded values are joined without their version byte.
-        if popped.is_empty() { value } else { [&value[..], &codec::encode(&popped)[1..]].concat().into() }
+        if popped.is_empty() { value } else { [&value[..], &codec::encode_v7(&popped)[1..]].concat().into() }
+    }
+
+    /// Decodes a reply, and the `T` that follows it.
+    pub fn decode_with<T: DeserializeOwned>(value: &[u8]) -> Option<(Self, T)> {
+        match codec::is_v7(value) {
+            true => codec::decode_v7(value, codec::MESSAGE_BYTES_MAX).ok(),
+            false => migrate::replies::decode_with(value),
+        }
     }
 
     /// Decodes a reply with its fingerprint and its popped elements.
     pub fn decode_whole(value: &[u8]) -> Option<(Self, u64, Vec<Removed>)> {
-        let plain = codec::decode(value, codec::MESSAGE_BYTES_MAX).map(|(reply, first)| (reply, first, Vec::new()));
-        plain.or_else(|_| codec::decode(value, codec::MESSAGE_BYTES_MAX)).ok()
+        let plain = Self::decode_with(value).map(|(reply, first)| (reply, first, Vec::new()));
+        plain.or_else(|| Self::decode_with(value).map(|(reply, (first, popped))| (reply, first, popped)))
     }
 
     /// Decodes the reply for the write with this `fingerprint`. The reply to another write becomes a refusal.
     pub fn decode(value: &[u8], fingerprint: Option<u64>) -> Option<Self> {
-        let Some(own) = fingerprint else { return codec::decode(value, codec::MESSAGE_BYTES_MAX).ok() };
+        let Some(own) = fingerprint else { return Self::decode_with(value).map(|(reply, ())| reply) };
         let (reply, first, _) = Self::decode_whole(value)?;
-        Some(if first == own {
+        Some(if first == own || migrate::replies::has_earlier_fingerprint(value) {
             reply
         } else {
-            Self { result: Err(RequestError::id_reused()), unchanged: true, place: None }
+            Self { result: Err(Invalid::IdReused.into()), unchanged: true, place: None }
         })
     }
 }
@@ -126,14 +137,6 @@ impl ReplyRow {
     /// Replicas recognize an ID anywhere in its partition, so a write to any key there must find the same row.
     pub fn key_in(partition: Partition, op_id: OpId, view: &View) -> Key {
         reserved_key(*slots_of(partition, view.layout.partitions).start(), &[&op_id.0])
-    }
-
-    /// Returns the row that a cluster of version 7 has stored for `request`.
-    pub fn of_version_7(Request { key, op_id, .. }: &Request) -> Option<Self> {
-        Some(Self {
-            key: reserved_key(slot(&key.bytes), &[&(*op_id)?.0, &key_hash(key).to_be_bytes()]),
-            fingerprint: None,
-        })
     }
 
     /// Returns the write that stores `reply` for as long as `request` may be retried.

@@ -6,7 +6,7 @@
 use crate::data::id::NodeId;
 use crate::ring::layout::Layout;
 use crate::ring::record::Record;
-use crate::wire::counters::{CATCHING_UP, CAUGHT_UP, FOUNDING, PARTITIONS_CAUGHT_UP, PARTITIONS_CURRENT};
+use crate::wire::counters::{CATCHING_UP, FOUNDING, PARTITIONS_CAUGHT_UP, PARTITIONS_CURRENT};
 use crate::wire::status::{IS_MEMBER, LANES_SILENT, NodeStatus};
 
 /// For this long after a node's start, a member that seems down may merely not have been reached yet.
@@ -67,6 +67,7 @@ mod tests {
     use super::*;
     use crate::ring::record::Command;
     use crate::ring::record::tests::{finalized, layout};
+    use crate::wire::counters::CAUGHT_UP;
     use crate::wire::counters::YIELDING;
     use crate::wire::status::PeerStatus;
 

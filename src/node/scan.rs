@@ -8,8 +8,9 @@
 use std::collections::BTreeMap;
 
 use crate::data::id::NodeId;
-use crate::data::op::{Key, Kind, RequestError, ScanPage};
+use crate::data::op::{Key, RequestError, ScanPage};
 use crate::data::path::key_hash;
+use crate::data::types::Type;
 use crate::wire::message::ToldPage;
 
 /// Maximum number of keys per page that need an individual read because the owners' pages disagree about them.
@@ -32,7 +33,7 @@ pub struct PageCollector {
 #[derive(PartialEq, Debug)]
 pub struct Merged {
     /// The keys in hash order, each with its type, or `None` if the owners disagree and the key must be read.
-    pub keys: Vec<(Key, Option<Kind>)>,
+    pub keys: Vec<(Key, Option<Type>)>,
     pub next: Option<u64>,
 }
 
@@ -119,7 +120,7 @@ pub fn merge(mut pages: Vec<ScanPage>) -> Merged {
         return Merged { keys: keys.into_iter().map(|(key, kind)| (key, Some(kind))).collect(), next };
     }
     let all = pages.len();
-    let mut listed: BTreeMap<(u64, Key), (Option<Kind>, usize)> = BTreeMap::new();
+    let mut listed: BTreeMap<(u64, Key), (Option<Type>, usize)> = BTreeMap::new();
     for (key, kind) in pages.into_iter().flat_map(|page| page.keys) {
         let hash = key_hash(&key);
         if next.is_some_and(|next| hash > next) {
@@ -150,13 +151,13 @@ pub fn merge(mut pages: Vec<ScanPage>) -> Merged {
 mod tests {
     use super::*;
 
-    fn keys(numbers: std::ops::Range<usize>) -> Vec<(Key, Kind)> {
-        let mut keys: Vec<(Key, Kind)> = numbers.map(|number| (Key::new(format!("k{number}")), Kind::String)).collect();
+    fn keys(numbers: std::ops::Range<usize>) -> Vec<(Key, Type)> {
+        let mut keys: Vec<(Key, Type)> = numbers.map(|number| (Key::new(format!("k{number}")), Type::String)).collect();
         keys.sort_by_key(|(key, _)| key_hash(key));
         keys
     }
 
-    fn hash(keys: &[(Key, Kind)], at: usize) -> u64 {
+    fn hash(keys: &[(Key, Type)], at: usize) -> u64 {
         key_hash(&keys[at].0)
     }
 
@@ -175,11 +176,11 @@ mod tests {
     fn keys_on_which_owners_disagree_need_a_read() {
         let all = keys(0..3);
         let mut other = all.clone();
-        other[0].1 = Kind::Set;
+        other[0].1 = Type::Set;
         other.pop();
         let merged = merge(vec![ScanPage { keys: all, next: None }, ScanPage { keys: other, next: None }]);
         let kinds: Vec<_> = merged.keys.iter().map(|(_, kind)| *kind).collect();
-        assert_eq!(kinds, [None, Some(Kind::String), None]);
+        assert_eq!(kinds, [None, Some(Type::String), None]);
     }
 
     #[test]

@@ -19,7 +19,7 @@ use super::world::World;
 use crate::data::collect::CollectTree;
 use crate::data::id::Partition;
 use crate::data::object::Object;
-use crate::data::op::{Key, Kind, Op, Reply, RequestError};
+use crate::data::op::{Key, Op, Reply, RequestError};
 use crate::data::types::Type;
 use crate::node::coordinator::plan;
 
@@ -123,16 +123,12 @@ fn expected_read(objects: &Objects, key: &Key, now_ms: u64) -> Option<(Op, Reply
     let at = |wall_ms| {
         let op = match plan::kind(object, wall_ms) {
             None => Op::Exists,
-            Some(Kind::String) => Op::Get,
-            Some(Kind::Set) => Op::SetMembers,
-            Some(Kind::Hash)
-                if Type::of_reply(&plan::answer(&Op::Kind, key, object, None, wall_ms)) != Some(vec![Type::Hash]) =>
-            {
-                Op::Kind
-            }
-            Some(Kind::Hash) => Op::HashAll,
-            Some(Kind::Siblings) => Op::SiblingsGet,
-            Some(Kind::Flag) => Op::FlagGet,
+            Some(Type::String) => Op::Get,
+            Some(Type::Set) => Op::SetMembers,
+            Some(Type::SortedSet | Type::HyperLogLog | Type::List | Type::Stream) => Op::Kind,
+            Some(Type::Hash) => Op::HashAll,
+            Some(Type::Siblings) => Op::SiblingsGet,
+            Some(Type::Flag) => Op::FlagGet,
         };
         let reply = plan::answer(&op, key, object, None, wall_ms);
         (op, reply)

@@ -25,7 +25,7 @@ use crate::admin::{CliError, format};
 use crate::client::{Client, ClientError, ErrorKind};
 use crate::data::id::Namespace;
 use crate::data::list::End;
-use crate::data::op::{Key, Kind, Reply, RequestError};
+use crate::data::op::{Key, Reply, RequestError};
 use crate::data::sorted::Selection;
 use crate::data::stream::StreamOp;
 use crate::data::types::Type;
@@ -207,11 +207,10 @@ async fn read(
     client: &Client,
     queue: &OverloadQueue,
     key: &Bytes,
-    listed: Kind,
+    listed: Type,
     lines: &mpsc::Sender<String>,
 ) -> Result<Sent, ClientError> {
-    // A scan reports a list, a stream, a sorted set or a HyperLogLog as a hash. The loop then finds the exact type.
-    let (mut kind, mut changes) = (Type::from(listed), 0);
+    let (mut kind, mut changes) = (listed, 0);
     let (first, held) = loop {
         let (first, held) = tokio::join!(
             queue.run(move || page(client, key, kind, Cursor::default())),
@@ -228,15 +227,15 @@ async fn read(
             None => return Ok(Sent::default()),
         }
     };
-    let has_other_fields = held.iter().any(|one| *one != kind && one.kind() == Kind::Hash);
+    let has_other_fields = held.iter().any(|one| *one != kind && one.is_stored_in_fields());
     let mut kinds = kinds_to_export(kind, held);
-    let has_fields = kinds.iter().any(|one| one.kind() == Kind::Hash);
+    let has_fields = kinds.iter().any(|one| one.is_stored_in_fields());
     if has_fields && (has_other_fields || may_hide_types(&first)) {
         add_hidden_types(client, queue, key, &mut kinds).await?;
     }
     let (mut first, mut sent, mixes) = (Some(first), Sent::default(), kinds.len() > 1);
     for one in kinds {
-        let from = if one.kind() == Kind::Hash { UNCHECKED_START } else { 0 };
+        let from = if one.is_stored_in_fields() { UNCHECKED_START } else { 0 };
         let begin = match first.take_if(|_| one == kind) {
             Some(first) => first,
             None => match queue.run(move || page(client, key, one, Cursor::at(from))).await {

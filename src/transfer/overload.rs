@@ -77,7 +77,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_an_overload_is_retried_and_not_forever() {
-        let (queue, overloaded) = (OverloadQueue::default(), RequestError::Overloaded("busy".into()));
+        let (queue, overloaded) = (OverloadQueue::default(), RequestError::overloaded("busy"));
         assert_eq!(run(&queue, &overloaded, 3).await, (true, 4));
         assert_eq!(run(&queue, &RequestError::WrongType, 1).await, (false, 1));
 

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::forward::Extra;
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::context::Context;
+use crate::data::failure::Busy;
 use crate::data::id::{Dot, Incarnation, NodeId, OpId, Partition, StoreId};
 use crate::data::mutation::{Delta, Effect, Entry};
 use crate::data::op::{Key, Request, RequestError, Response, ScanPage, ScanRequest};
@@ -277,8 +278,8 @@ pub enum Refusal {
     Ended(Box<PlacementReport>),
     /// The replica's storage engine has failed.
     StoreFailed { cause: String },
-    /// The replica's queue is full, or its disk is nearly full.
-    Busy { cause: String },
+    /// The replica cannot handle the message now, for example because its queue or its disk is full.
+    Busy { cause: Busy },
     /// The reply would exceed the message size limit.
     TooLarge { bytes_max: u64 },
 }
@@ -290,7 +291,7 @@ impl Refusal {
             Refusal::StoreFailed { cause } => {
                 RequestError::StoreFailed { node: node.to_owned(), cause: cause.clone(), mutation: false }
             }
-            Refusal::Busy { cause } => RequestError::Overloaded(format!("{node}: {cause}")),
+            Refusal::Busy { cause } => cause.clone().at(node),
             Refusal::TooLarge { bytes_max } => RequestError::CollectionTooLarge { entries: 0, bytes: *bytes_max },
             Refusal::NotOwner { .. }
             | Refusal::ClockAhead { .. }

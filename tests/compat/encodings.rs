@@ -11,7 +11,7 @@ use tidewater::data::context::Context;
 use tidewater::data::decimal::Decimal;
 use tidewater::data::id::{Dot, Incarnation, Namespace, NodeId, OpId, Partition, StoreId};
 use tidewater::data::mutation::{Basis, Delta, Effect, Entry, Mutation};
-use tidewater::data::op::{Key, Kind, Outcome, Reply, RequestError};
+use tidewater::data::op::{Key, Outcome};
 use tidewater::data::path::{Component, Path};
 use tidewater::data::row::{Birth, Deadline, Floor, Life, Put, Register, Retried, Row, Sibling, Tally};
 use tidewater::node::replica::LogEntry;
@@ -51,7 +51,7 @@ fn every_stored_type_keeps_its_bytes() {
     let types = round_trips! {
         Hlc Stamp Decimal NodeId Incarnation StoreId Dot Partition Namespace OpId Effect Mutation Delta Basis Entry Key
         Component Path Life Register Birth Sibling Tally Floor Retried Deadline Row Put LogEntry Known Layout Member
-        Reply Outcome RequestError Kind Fence
+        Outcome Fence
     };
     let samples = read("encodings.txt");
     for name in types.keys() {

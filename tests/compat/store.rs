@@ -22,9 +22,10 @@ use tidewater::data::consistency::Consistency;
 use tidewater::data::decimal::Decimal;
 use tidewater::data::id::OpId;
 use tidewater::data::mutation::Delta;
-use tidewater::data::op::{Key, Kind, Op, Reply, Request, Response};
+use tidewater::data::op::{Key, Op, Reply, Request, Response};
 use tidewater::data::path::{Component, key_prefix, parse_row_key, row_key};
 use tidewater::data::row::Row;
+use tidewater::data::types::Type;
 use tidewater::host::Host;
 use tidewater::host::options::{NodeConfig, TlsConfig};
 use tidewater::net::tls::{ClusterAuthority, Role};
@@ -62,7 +63,7 @@ fn expected() -> Vec<(&'static str, Op, Reply)> {
         ("set", Op::SetMembers, Reply::Members(list(&["a", "c"]))),
         ("hash", Op::HashAll, pairs(&[("count", "5"), ("name", "tide"), ("retried", "9")])),
         ("siblings", Op::SiblingsGet, Reply::Values(vec![Some("left".into()), Some("right".into())])),
-        ("siblings", Op::Kind, Reply::Kind(Some(Kind::Siblings))),
+        ("siblings", Op::Kind, Reply::Kind(Some(Type::Siblings))),
         ("flag", Op::FlagGet, Reply::Bool(true)),
         ("cleared-flag", Op::FlagGet, Reply::Bool(false)),
         ("ttl-string", Op::Get, value("lasting")),

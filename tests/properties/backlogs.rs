@@ -8,7 +8,7 @@ use tidewater::data::clock::Hlc;
 use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::id::{Dot, Incarnation, Partition};
 use tidewater::data::mutation::{Delta, Mutation};
-use tidewater::data::op::{Key, Request};
+use tidewater::data::op::{Busy, Key, Request};
 use tidewater::node::bare_lane::{BareLane, Frame};
 use tidewater::node::io::ShardOptions;
 use tidewater::node::replica::Overlay;
@@ -81,7 +81,7 @@ fn check_offloading(is_up: bool) {
         for (to, PeerMessage { partition, body }) in said {
             let Body::Replicate { ticket, delta, role: Role::OwnerOfHint, .. } = body else { continue };
             if to == away {
-                let result = Err(Refusal::Busy { cause: "the disk is nearly full".into() });
+                let result = Err(Refusal::Busy { cause: Busy::DiskFull });
                 let body = Body::ReplicateAck { ticket, result };
                 acks.push(node.frame_from(to, PeerMessage { partition, body }));
                 continue;

@@ -174,8 +174,8 @@ pub(super) fn number(bytes: &[u8]) -> Option<u32> {
 fn refusal(error: &ClientError) -> Refusal {
     let why = match error {
         ClientError::Refused { error, .. } => match error {
-            RequestError::Unavailable { .. } => "not enough owners",
-            RequestError::Timeout { .. } => "timeout",
+            _ if error.lacks_replicas() => "not enough owners",
+            _ if error.is_unanswered() => "timeout",
             RequestError::Overloaded(_) => "overloaded",
             RequestError::StoreFailed { .. } => "store failed",
             RequestError::ClockAhead { .. } => "clock ahead",
@@ -184,7 +184,9 @@ fn refusal(error: &ClientError) -> Refusal {
             RequestError::OutOfService { .. } => "out of service",
             RequestError::OpIdExpired { .. } => "operation id expired",
             RequestError::TooManySiblings { .. } => "too many siblings",
-            RequestError::BadConsistency(_) => "impossible consistency",
+            RequestError::BadConsistency(_) | RequestError::BadSession(_) | RequestError::Conflict(_) => {
+                "impossible consistency"
+            }
             _ => "refused",
         },
         ClientError::NoAnswer { .. } => "no answer in time",

@@ -13,7 +13,7 @@ use crate::api::resp::protocol::outcome::{self, ErrorReply, Outcome};
 pub(super) use crate::api::resp::retry::derived;
 use crate::api::resp::{declined, retry};
 use crate::data::consistency::Receipt;
-use crate::data::failure::{Applied, Code, Failure};
+use crate::data::failure::{Applied, Code};
 use crate::data::op::{self, Key, Op, Reply, Request, RequestError, Response};
 use crate::host::call::Call;
 use crate::host::member::Member;
@@ -228,7 +228,7 @@ pub(super) async fn submit_unpaged<B: Backend>(
 /// client may have sent the write to another node.
 pub(super) fn refusal(key: &Key, op: &Op, terms: &RequestOptions, budget: &Budget) -> Option<Response> {
     let error = match budget.caller().map(|caller| submit::authorize(caller, key, op, None)) {
-        Some(Err(denial)) => Failure::Denied(denial).into(),
+        Some(Err(denial)) => RequestError::from(denial),
         _ if !op.is_read() && terms.op_id.is_none() && budget.hung_up.has_given_up() => RequestError::given_up(),
         _ => return None,
     };

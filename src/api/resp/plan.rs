@@ -9,7 +9,8 @@ use crate::api::resp::protocol::outcome::{self, Answer};
 use crate::api::resp::queue::Touched;
 use crate::data::consistency::{Consistency, Level};
 use crate::data::id::{Namespace, OpId, hash64};
-use crate::data::op::{Key, Kind, Op, Reply, RequestError};
+use crate::data::op::{Key, Op, Reply, RequestError};
+use crate::data::types::Type;
 use crate::wire::status::NodeStatus;
 
 /// A function that converts the result of one request into a RESP reply.
@@ -63,7 +64,7 @@ pub struct Many {
 pub struct KeyScan {
     pub goal: Goal,
     pub pattern: Option<Bytes>,
-    pub kind: Option<Kind>,
+    pub kind: Option<Type>,
 }
 
 /// The keys that a scan covers.

@@ -52,7 +52,7 @@ pub(super) struct OpenPop {
 impl OpenPop {
     /// Prepares a first attempt whose operation ID the node has chosen. `pops` has a permit for each of [`POPS_MAX`].
     pub fn new(sender: Sender, request: Request, source: Source, pops: &Arc<Semaphore>) -> Result<Self, RequestError> {
-        let full = |_| RequestError::Overloaded(format!("{POPS_MAX} pops are in flight or have an unknown outcome"));
+        let full = |_| RequestError::overloaded(format!("{POPS_MAX} pops are in flight or have an unknown outcome"));
         let permit = pops.clone().try_acquire_owned().map_err(full)?;
         Ok(Self { sender, request: Request { remember: true, ..request }, source, _permit: Some(permit) })
     }

@@ -11,7 +11,7 @@
 use super::plan::{Part, Plan};
 use super::protocol::error;
 use super::protocol::frame::Frame;
-use crate::data::failure::{Failure, Invalid};
+use crate::data::failure::Invalid;
 use crate::data::id::{OpId, hash64, mix64};
 use crate::data::op::{Key, Op, Reply, RequestError};
 
@@ -42,7 +42,7 @@ pub(super) fn is_placeholder(op: &Op) -> bool {
 
 /// Returns true if a step has failed because an earlier attempt has sent another write in its place.
 pub(super) fn is_overruled(error: &RequestError) -> bool {
-    Failure::of(error) == Failure::Invalid(Invalid::IdReused)
+    matches!(error, RequestError::Invalid(Invalid::IdReused))
 }
 
 /// Returns the result of a step for which the choice of an earlier attempt is as good as this attempt's.

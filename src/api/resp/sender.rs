@@ -8,7 +8,6 @@ use bytes::Bytes;
 use crate::api::backend::Backend;
 use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::guarantees::{Evidence, Guarantees};
-use crate::api::resp::protocol::outcome::ErrorReply;
 use crate::data::collect::CollectTree;
 use crate::data::consistency::{Consistency, Level};
 use crate::data::op::{Key, Request, RequestError, Response};
@@ -22,17 +21,6 @@ pub(super) struct Findings {
     pub evidence: Evidence,
     /// True once a request may have settled for its fallback level.
     pub has_settled: bool,
-    /// The errors that stand for a [`TermsError`] in a [`Response`], each with that cause.
-    causes: Vec<(ErrorReply, TermsError)>,
-}
-
-impl Findings {
-    /// Gives the error of the latest command its exact cause, such as `BEHIND`. The error of a command that was partly
-    /// applied is another one, and stays.
-    pub fn explain(&mut self, error: ErrorReply) -> ErrorReply {
-        let cause = self.causes.drain(..).find(|(nearest, _)| *nearest == error);
-        cause.map_or(error, |(_, cause)| cause.into())
-    }
 }
 
 #[derive(Clone)]
@@ -71,7 +59,7 @@ impl Sender {
             None if terms == Terms::default() => (self.backend.submit(request, hung_up).await, None),
             None => (refused(TermsError::without_cluster().into()), None),
         };
-        let Some(Proof { position, age_ms, session: received, error: cause, .. }) = proof else {
+        let Some(Proof { position, age_ms, session: received, .. }) = proof else {
             return (response, None);
         };
         if let (Some(token), Some(sent), Some(received)) = (session, sent, received)
@@ -79,13 +67,8 @@ impl Sender {
         {
             response.result = Err(RequestError::from(error).in_part());
         }
-        let Findings { evidence, causes, .. } = &mut *lock(&self.findings);
+        let evidence = &mut lock(&self.findings).evidence;
         (evidence.position, evidence.age_ms) = (evidence.position.max(position), evidence.age_ms.max(age_ms));
-        if let (Err(error), Some(cause)) = (&response.result, cause)
-            && !causes.iter().any(|(_, known)| *known == cause)
-        {
-            causes.push((error.clone().into(), cause));
-        }
         (response, position)
     }
 }

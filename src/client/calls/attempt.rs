@@ -6,11 +6,11 @@ use super::Calls;
 use crate::client::error::ClientError;
 use crate::client::link::{CallFailure, LateReply, Received, WaitLimits};
 use crate::data::consistency::Receipt;
+use crate::data::failure::Overload;
 use crate::data::id::OpId;
 use crate::data::op::{Outcome, RequestError};
 use crate::net::entropy;
 use crate::ring::layout::Member;
-use crate::wire::carriers::signal::Signal;
 use crate::wire::client::{ClientFrame, ServerFrame};
 
 /// The timeout sent to a node is a tenth shorter than the client's wait, so the node's timeout error arrives in time.
@@ -40,7 +40,7 @@ impl FailedAttempt {
     /// Describes an attempt that a node, or the client itself, refused.
     pub fn refused(error: RequestError, receipt: Receipt) -> Self {
         let (node_failed, sent) = (is_about_the_node(&error), error.outcome() == Outcome::Unknown);
-        let has_lapsed = error.signal() == Some(Signal::LeaseEnded);
+        let has_lapsed = matches!(error, RequestError::Overloaded(Overload::LeaseEnded));
         Self { last: error.to_string(), refused: Some((error, receipt)), node_failed, sent, late: None, has_lapsed }
     }
 
@@ -103,7 +103,7 @@ impl Calls {
             }
             Err(CallFailure::Full) => {
                 let cause = format!("too many requests are in flight to {}", member.name);
-                Err(FailedAttempt::refused(RequestError::Overloaded(cause), Receipt::default()))
+                Err(FailedAttempt::refused(RequestError::overloaded(cause), Receipt::default()))
             }
             Err(CallFailure::TooLarge { size, limit }) => {
                 Err(FailedAttempt::refused(RequestError::ValueTooLarge { size, limit }, Receipt::default()))
@@ -123,5 +123,6 @@ fn is_about_the_node(error: &RequestError) -> bool {
             | RequestError::ClockAhead { .. }
             | RequestError::OpIdExpired { .. }
             | RequestError::Unavailable { .. }
+            | RequestError::Behind(_)
     )
 }

@@ -14,7 +14,6 @@ use crate::client::error::ClientError;
 use crate::client::link::{Failover, LateReply, Received, WaitLimits, late_reply};
 use crate::client::routing;
 use crate::data::consistency::Receipt;
-use crate::data::failure::Failure;
 use crate::data::id::{NodeId, OpId};
 use crate::data::op::{Outcome, RequestError, Response};
 use crate::net::entropy;
@@ -153,7 +152,6 @@ impl<'a> Attempts<'a> {
         let (pool, replicas, now) = (&self.calls.pool, map.layout.replicas, entropy::instant());
         // On failure, whether the node would fail other requests too. `None` on success.
         let isolated = match asked.as_ref().map(|reply| &reply.message) {
-            Ok(ServerFrame::Response { proof: Some(proof), .. }) if proof.error.is_some() => Some(false),
             Ok(ServerFrame::Response { response: Response { result: Err(error), .. }, .. }) => {
                 Some(routing::is_isolated(error, replicas) || routing::is_out_of_service(error, &member.name))
             }
@@ -256,7 +254,7 @@ impl<'a> Attempts<'a> {
         }
         if let Some((error, _)) = &failure.refused
             && error.retryable()
-            && (matches!(error, RequestError::Unavailable { .. }) || !self.is_unavailable())
+            && (error.lacks_replicas() || !self.is_unavailable())
         {
             self.refusal = failure.refused.clone();
         }
@@ -302,7 +300,7 @@ impl<'a> Attempts<'a> {
 
     /// Returns true if a node has reported that it cannot reach enough replicas.
     fn is_unavailable(&self) -> bool {
-        matches!(&self.refusal, Some((RequestError::Unavailable { .. }, _)))
+        self.refusal.as_ref().is_some_and(|(error, _)| error.lacks_replicas())
     }
 
     fn is_way_round(&self) -> bool {
@@ -333,9 +331,8 @@ impl<'a> Attempts<'a> {
 
 /// Returns true if `error` is the result of running the operation (such as a wrong type), not a failure to run it.
 fn is_operation_error(error: &RequestError) -> bool {
-    match Failure::of(error) {
-        Failure::Denied(_) | Failure::NotFinalized(_) | Failure::Invalid(_) => false,
-        Failure::Request(RequestError::OpIdExpired { .. } | RequestError::BadConsistency(_)) => false,
-        Failure::Request(error) => !error.retryable(),
-    }
+    use RequestError::{BadConsistency, BadSession, Conflict, Denied, Invalid, OpIdExpired};
+    let is_rejected =
+        matches!(error, Denied(_) | Invalid(_) | BadConsistency(_) | BadSession(_) | Conflict(_) | OpIdExpired { .. });
+    !is_rejected && !error.retryable()
 }

@@ -140,7 +140,7 @@ impl Cluster {
                 }
                 ClientFrame::Scan { ticket, scan } => {
                     let after = scan.after.unwrap_or(0);
-                    let keys = vec![(Key::new(format!("{}-{after}", scan.partition)), Kind::String)];
+                    let keys = vec![(Key::new(format!("{}-{after}", scan.partition)), Type::String)];
                     let next = (after < 2).then_some(after + 1);
                     Some(ServerFrame::ScanPage { ticket, page: Ok(ScanPage { keys, next }) })
                 }

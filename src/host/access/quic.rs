@@ -3,8 +3,7 @@
 use super::Access;
 use crate::data::acl::{Action, Denial};
 use crate::data::consistency::Receipt;
-use crate::data::failure::Failure;
-use crate::data::op::{Response, ScanRequest};
+use crate::data::op::{RequestError, Response, ScanRequest};
 use crate::host::handle::Handle;
 use crate::host::reply::{send_changes, send_to_client};
 use crate::host::{feed, submit};
@@ -48,7 +47,7 @@ pub(in crate::host) fn admit(access: &Access, link: &Link, message: &ClientFrame
 
 /// Returns the reply that refuses `message`: a failed `Response` if the usual reply type cannot carry an error.
 fn refusal(message: &ClientFrame, denial: Denial) -> ServerFrame {
-    let error = Failure::Denied(denial).into();
+    let error = RequestError::from(denial);
     match *message {
         ClientFrame::Scan { ticket, .. } => ServerFrame::ScanPage { ticket, page: Err(error) },
         ClientFrame::Explain { ticket, .. } => ServerFrame::Explained { ticket, known: Err(error) },

@@ -33,7 +33,7 @@ impl Handle {
         for (lane, share) in self.lanes().iter().zip(shares).filter(|(_, share)| !share.is_empty()) {
             let Err(Arrival::Call(share)) = lane.offer(Arrival::Call(share)) else { continue };
             for (_, part, in_flight) in share {
-                let error = RequestError::Overloaded("the lane's queue is full".into());
+                let error = RequestError::overloaded("the lane's queue is full");
                 Requester::of_part(part, in_flight).refuse(error, now_us);
             }
         }

@@ -96,7 +96,7 @@ impl Handle {
     #[cold]
     pub(super) fn record_unknown(&self) -> RequestError {
         let awaited = self.awaited_members();
-        RequestError::Overloaded(format!(
+        RequestError::overloaded(format!(
             "{}: the node started with an empty store, and waits for {awaited} to send the cluster's policies or to \
              found a new cluster; the request was not executed",
             self.name()

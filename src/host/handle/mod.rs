@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 
 use crate::data::choices::Choices;
 use crate::data::consistency::{Level, Receipt};
-use crate::data::failure::{Failure, Invalid};
+use crate::data::failure::{Busy, Invalid, Overload};
 use crate::data::id::{Incarnation, Namespace, NodeId, OpId, Partition};
 use crate::data::op::{Key, KeyLocation, Op, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::data::terms::Terms;
@@ -48,7 +48,6 @@ use crate::node::replies::REPLIES;
 use crate::node::shard::ShardStatus;
 use crate::ring::lanes::LaneMap;
 use crate::ring::view::View;
-use crate::wire::carriers::signal::STARTING;
 use crate::wire::fault::{FaultOrder, FaultStatus};
 use crate::wire::frame::Class;
 use crate::wire::message::Refusal;
@@ -300,7 +299,7 @@ impl Handle {
             return None;
         }
         self.inner.expired_in_transit.fetch_add(1, Ordering::Relaxed);
-        Some(RequestError::expired_in_transit())
+        Some(Overload::ExpiredInTransit.into())
     }
 
     /// Returns an error if the client is not reading its replies. The node would otherwise buffer replies to requests
@@ -309,7 +308,7 @@ impl Handle {
         let unread_bytes = link.waiting(Class::Foreground).0;
         (unread_bytes > UNREAD_BYTES_MAX).then(|| {
             let mib = unread_bytes >> 20;
-            RequestError::Overloaded(format!(
+            RequestError::overloaded(format!(
                 "{}: {mib} MiB of replies are waiting for this client to read them",
                 self.name()
             ))
@@ -340,12 +339,12 @@ impl Handle {
         let bytes = if payload_bytes < SMALL_BYTES { 0 } else { payload_bytes };
         // Client requests may use only half of the allowance, so that peer messages always have room.
         let has_room = || bytes == 0 || self.has_room_within(self.inner.waiting_bytes_max / 2, lane, bytes);
-        let too_much = || RequestError::Overloaded(format!("{}: too much data is waiting for the disk", self.name()));
+        let too_much = || RequestError::overloaded(format!("{}: too much data is waiting for the disk", self.name()));
         if let Some(error) = refusal.or_else(|| (!has_room()).then(too_much)) {
             return requester.refuse(error, now_us);
         }
         if let Err(Arrival::Request { requester, .. }) = lane.offer(Arrival::Request { request, requester, bytes }) {
-            requester.refuse(RequestError::Overloaded("the lane's queue is full".into()), now_us);
+            requester.refuse(RequestError::overloaded("the lane's queue is full"), now_us);
         }
     }
 
@@ -381,7 +380,7 @@ impl Handle {
     }
 
     fn refusal(&self, lane: &LaneSender) -> Option<RequestError> {
-        let overloaded = |under_way| RequestError::Overloaded(format!("{under_way} requests are in flight"));
+        let overloaded = |under_way| RequestError::Overloaded(Overload::AtLimit { requests: under_way as u64 });
         self.outage().or_else(|| too_many(lane, &self.inner.lanes, self.requests_max()).map(overloaded))
     }
 
@@ -392,7 +391,7 @@ impl Handle {
             return Some(self.stopping());
         }
         if self.is_starting() {
-            return Some(RequestError::Overloaded(format!("{}: {STARTING}", self.name())));
+            return Some(Busy::Starting.at(self.name()));
         }
         // The lane would report this too, unless it is blocked on a hung disk.
         if let Some(error) = self.failure() {
@@ -553,7 +552,7 @@ impl Handle {
         }
         let (reply, answer) = oneshot::channel();
         if lane.offer(Arrival::Explain { key, reply }).is_err() {
-            return Err(RequestError::Overloaded("the lane's queue is full".into()));
+            return Err(RequestError::overloaded("the lane's queue is full"));
         }
         answer.await.map_err(|_| self.failure().unwrap_or_else(|| self.stopping()))
     }
@@ -575,7 +574,7 @@ impl Handle {
 fn split_refusals(name: &str, messages: Vec<Message>) -> (Vec<Message>, Vec<Message>) {
     let (mut refusals, mut rest) = (Vec::new(), Vec::new());
     for message in messages {
-        match message.clone().refused(name, Refusal::Busy { cause: STARTING.into() }) {
+        match message.clone().refused(name, Refusal::Busy { cause: Busy::Starting }) {
             Some(refusal) => refusals.push(refusal),
             None => rest.push(message),
         }
@@ -600,7 +599,7 @@ fn has_room(more: usize, own: usize, lanes: usize, most: usize, all: impl FnOnce
 
 /// Returns an error if clients cannot store keys in `namespace`.
 fn check_namespace(namespace: Namespace) -> Result<(), RequestError> {
-    if namespace.0 < Namespace::COUNT { Ok(()) } else { Err(Failure::Invalid(Invalid::Namespace).into()) }
+    if namespace.0 < Namespace::COUNT { Ok(()) } else { Err(Invalid::Namespace.into()) }
 }
 
 #[cfg(test)]

@@ -145,7 +145,7 @@ impl Handle {
         let _broadcasting = lock(&self.inner.relay.broadcasting);
         if let Some(member) = self.peer_with_backlog(&view, FULL) {
             let cause = format!("the link to {} is congested; nothing was published", member.name);
-            return Err(RequestError::Overloaded(cause));
+            return Err(RequestError::overloaded(cause));
         }
         for member in view.peers_of(self.me()) {
             let link = self.inner.shared.peers.control_link(member.id);

@@ -53,7 +53,7 @@ impl Handle {
             drop(lane.offer(Arrival::Feed { round: round.clone(), reply: ScanReplyTo::Door(reply) }));
             answers.push(answer);
         }
-        let refusal = || self.outage().unwrap_or_else(|| RequestError::Overloaded("the lane's queue is full".into()));
+        let refusal = || self.outage().unwrap_or_else(|| RequestError::overloaded("the lane's queue is full"));
         join_all(answers).await.into_iter().map(|answer| answer.unwrap_or_else(|_| Err(refusal()))).collect()
     }
 
@@ -68,7 +68,7 @@ impl Handle {
             let (refused, error) = if let Some(error) = self.refusal(lane) {
                 (scans, error)
             } else if let Err(Arrival::ScanRound { scans, .. }) = lane.offer(Arrival::ScanRound { scans, arrived_us }) {
-                (scans, RequestError::Overloaded("the lane's queue is full".into()))
+                (scans, RequestError::overloaded("the lane's queue is full"))
             } else {
                 continue;
             };

@@ -9,6 +9,7 @@ use super::prefetch::Waiting;
 use super::streams::LARGE_CLASS;
 use super::{BATCH_INPUTS_MAX, BATCH_US_MAX, Lane};
 use crate::data::clock::Now;
+use crate::data::failure::{Busy, Overload};
 use crate::data::id::{NodeId, OpId};
 use crate::data::op::{Key, Request, RequestError, Response};
 use crate::data::terms::Terms;
@@ -23,7 +24,6 @@ use crate::node::event::{ClientRequest, Event, Received, ticket_in_call};
 use crate::node::io::Traffic;
 use crate::node::replica::Overlay;
 use crate::storage::StoreError;
-use crate::wire::carriers::signal::QUEUE_EXPIRED;
 use crate::wire::message::{Body, Refusal, Ticket};
 use crate::wire::shard_message::Message;
 use crate::wire::unit::Envelope;
@@ -349,8 +349,8 @@ impl Lane {
                 self.admission.finish_read(read, None);
             }
             match has_lapsed {
-                true => client.requester.refuse(RequestError::lease_ended(), now.mono_us),
-                false => self.refuse_client(now, client.requester, QUEUE_EXPIRED),
+                true => client.requester.refuse(Overload::LeaseEnded.into(), now.mono_us),
+                false => self.refuse_client(now, client.requester, Busy::ExpiredInQueue),
             }
             return Ok(());
         }
@@ -546,13 +546,13 @@ impl Lane {
     fn drop_abandoned(&mut self, now: Now, out: &mut Effects) {
         let queue_time_us = self.admission.queue_time_us(now.mono_us);
         for client in self.admission.queue.shed(queue_time_us) {
-            self.refuse_client(now, client.requester, SHED);
+            self.refuse_client(now, client.requester, Busy::Resource(SHED.into()));
         }
         let is_cancelled = |read: &LargeRead| matches!(read, LargeRead::Client(client) if client.is_cancelled());
         for read in self.admission.large.remove(now.mono_us, is_cancelled) {
             match read {
                 LargeRead::Peer(received) if !received.message.is_forward() => {
-                    self.refuse_peer(received, Refusal::Busy { cause: QUEUE_EXPIRED.into() }, out);
+                    self.refuse_peer(received, Refusal::Busy { cause: Busy::ExpiredInQueue }, out);
                 }
                 read => self.refuse_large(now, read, out),
             }
@@ -572,15 +572,17 @@ impl Lane {
 
     fn refuse_large(&self, now: Now, read: LargeRead, out: &mut Effects) {
         match read {
-            LargeRead::Client(client) => self.refuse_client(now, client.requester, TOO_MANY_LARGE_READS),
+            LargeRead::Client(client) => {
+                self.refuse_client(now, client.requester, Busy::Resource(TOO_MANY_LARGE_READS.into()))
+            }
             LargeRead::Peer(received) => {
-                self.refuse_peer(received, Refusal::Busy { cause: TOO_MANY_LARGE_READS.into() }, out)
+                self.refuse_peer(received, Refusal::Busy { cause: Busy::Resource(TOO_MANY_LARGE_READS.into()) }, out)
             }
         }
     }
 
-    fn refuse_client(&self, now: Now, requester: Requester, cause: &str) {
-        requester.refuse(RequestError::Overloaded(format!("{}: {cause}", self.shared.name)), now.mono_us);
+    fn refuse_client(&self, now: Now, requester: Requester, cause: Busy) {
+        requester.refuse(cause.at(&self.shared.name), now.mono_us);
     }
 
     fn refuse_peer(&self, Received { from, message, .. }: Received, refusal: Refusal, out: &mut Effects) {

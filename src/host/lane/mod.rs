@@ -35,6 +35,7 @@ use tokio::time::{Instant, Sleep};
 
 use crate::data::clock::Now;
 use crate::data::collect::CollectTree;
+use crate::data::failure::Busy;
 use crate::data::id::{Incarnation, NodeId};
 use crate::data::op::{Request, RequestError};
 use crate::host::blocking::end_process;
@@ -59,7 +60,6 @@ use crate::node::scheduler::Work;
 use crate::node::shard::Shard;
 use crate::ring::view::View;
 use crate::storage::{Batch, Storage, StoreError};
-use crate::wire::carriers::signal::SHUTTING_DOWN;
 use crate::wire::message::Refusal;
 use crate::wire::shard_message::Message;
 use crate::wire::trace::TracedTicket;
@@ -602,7 +602,7 @@ impl Lane {
             false => RequestError::Stopping { node: node.clone() },
         };
         let mut out = self.core.abandon(clock::now(), error);
-        self.refuse_waiting(&error(false), Refusal::Busy { cause: SHUTTING_DOWN.into() }, &mut out);
+        self.refuse_waiting(&error(false), Refusal::Busy { cause: Busy::ShuttingDown }, &mut out);
         self.flush(out);
     }
 

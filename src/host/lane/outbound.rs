@@ -7,8 +7,9 @@ use std::sync::atomic::Ordering;
 use super::Lane;
 use super::admit::TOO_MANY_LARGE_READS;
 use super::streams::{LARGE_CLASS, Streams};
+use crate::data::failure::Busy;
 use crate::data::id::NodeId;
-use crate::data::op::{RequestError, Response};
+use crate::data::op::Response;
 use crate::data::row::{Register, Row};
 use crate::host::clock;
 use crate::host::handle::WeakHandle;
@@ -184,10 +185,10 @@ fn open_frame<'a>(
 fn replace_by_refusal(name: &str, message: &mut Message) {
     match message.bodies_mut() {
         (Some(Body::ReadReply { result, .. }), _) => {
-            *result = Err(Refusal::Busy { cause: TOO_MANY_LARGE_READS.into() });
+            *result = Err(Refusal::Busy { cause: Busy::Resource(TOO_MANY_LARGE_READS.into()) });
         }
         (Some(Body::ForwardReply { response, .. }), _) => {
-            let result = Err(RequestError::Overloaded(format!("{name}: {TOO_MANY_LARGE_READS}")));
+            let result = Err(Busy::Resource(TOO_MANY_LARGE_READS.into()).at(name));
             **response = Response { result, receipt: Default::default() };
         }
         _ => {}

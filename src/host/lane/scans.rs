@@ -3,13 +3,13 @@
 use super::Lane;
 use super::prefetch::Waiting;
 use crate::data::clock::Now;
-use crate::data::op::{RequestError, ScanRequest};
+use crate::data::failure::Busy;
+use crate::data::op::ScanRequest;
 use crate::host::reply::ScanReplyTo;
 use crate::node::effects::Effects;
 use crate::node::event::Event;
 use crate::node::replica::Overlay;
 use crate::storage::StoreError;
-use crate::wire::carriers::signal::QUEUE_EXPIRED;
 
 /// The most pages that one lane coordinates at once.
 const PAGES_MAX: usize = 64 << 10;
@@ -59,15 +59,15 @@ impl Lane {
     ) -> Option<(u64, ScanRequest)> {
         let waited_us = reply.waited_us(arrived_us, now.mono_us);
         let cause = if reply.is_gone() || waited_us > 0 && waited_us >= scan.timeout_us {
-            QUEUE_EXPIRED
+            Busy::ExpiredInQueue
         } else if self.scans.len().max(self.own_pages.len()) >= PAGES_MAX {
-            "too many key scans are running"
+            Busy::Resource("too many key scans are running".into())
         } else {
             let ticket = self.ticket();
             self.scans.insert(ticket, reply);
             return Some((ticket, ScanRequest { timeout_us: scan.timeout_us - waited_us, ..scan }));
         };
-        reply.answer(Err(RequestError::Overloaded(format!("{}: {cause}", self.shared.name))));
+        reply.answer(Err(cause.at(&self.shared.name)));
         None
     }
 }

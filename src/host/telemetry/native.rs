@@ -6,8 +6,7 @@ use bytes::Bytes;
 
 use super::describe::{OP_NAMES, op_index};
 use super::{Access, CommandName, Completed, Details, Frontend, Phases, Promise, Span, Telemetry, shorten_arguments};
-use crate::data::op::{Request, Response};
-use crate::data::terms::Proof;
+use crate::data::op::{Request, RequestError, Response};
 use crate::net::link::Link;
 use crate::wire::trace::TraceContext;
 
@@ -48,15 +47,11 @@ impl NativeObservation {
         self.span.as_ref().map(|span| span.context())
     }
 
-    pub(in crate::host) fn finish(&mut self, response: &Response, proof: Option<&Proof>, link: &Link, now_us: u64) {
+    pub(in crate::host) fn finish(&mut self, response: &Response, link: &Link, now_us: u64) {
         let completed = Completed {
             command: self.command,
             access: Some(self.access),
-            error: response
-                .result
-                .as_ref()
-                .err()
-                .map(|error| proof.and_then(Proof::error_code).unwrap_or(error.word())),
+            error: response.result.as_ref().err().map(RequestError::exact_word),
             receipt: Some(&response.receipt),
             began_us: self.began_us,
             ended_us: now_us,

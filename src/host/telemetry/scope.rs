@@ -163,7 +163,7 @@ impl Answered for ScopedReply {
                 }
                 Err(_) if summary.failure.as_ref().is_some_and(|earlier| earlier.is_outage) => {}
                 Err(error) => {
-                    let code = self.awaited.proof.as_ref().and_then(Proof::error_code).unwrap_or(error.word());
+                    let code = error.exact_word();
                     summary.failure = Some(Failure { code, is_outage: error.retryable(), receipt });
                 }
             }

@@ -51,6 +51,7 @@ pub(super) fn in_doubt(view: &View, running: &InFlightRequest, error: RequestErr
         {
             error.in_part()
         }
+        RequestError::Behind(_) => error.in_part(),
         _ if is_rejection(&error) => rejected_elsewhere(view.name_of(owner)),
         _ => RequestError::Timeout { needed: 1, got: 0, missing: vec![view.name_of(owner).into()], mutation: true },
     }
@@ -85,7 +86,7 @@ pub(super) fn refused(cx: &RequestContext, from: NodeId, refusal: Refusal) -> Re
         Refusal::Syncing => missing_because("full sync in progress"),
         Refusal::Ended(_) => missing_because("the key had already expired there"),
         Refusal::StoreFailed { cause } => RequestError::StoreFailed { node: name.to_string(), cause, mutation: true },
-        Refusal::Busy { cause } => missing_because(&cause),
+        Refusal::Busy { cause } => missing_because(&cause.to_string()),
         Refusal::TooLarge { bytes_max } => missing_because(&format!("over {bytes_max} bytes at once")),
         Refusal::NotOwner { layout } => RequestError::Protocol(format!(
             "{name} runs layout {layout} and does not own the key; this node runs {}",
@@ -114,11 +115,6 @@ pub(super) fn refused_among(short: RequestError, refused: RequestError) -> Reque
         }
         (_, refused) => refused,
     }
-}
-
-/// Returns the error for a retry whose first attempt has left the log, and whose collection is too large to replicate.
-pub(super) fn effect_lost() -> RequestError {
-    RequestError::unknown_without("the list of the entries that the first attempt changed")
 }
 
 #[cfg(test)]

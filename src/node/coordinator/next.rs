@@ -11,6 +11,7 @@ use super::retry::first_reply::Recall;
 use super::unit::lock::Occasion;
 use super::unit::trial::Done;
 use super::write::build::{PreRead, StoredWrite};
+use crate::data::failure::Overload;
 use crate::data::object::Object;
 use crate::data::op::{Reply, RequestError};
 use crate::storage::StoreError;
@@ -93,10 +94,10 @@ impl InFlightRequest {
     /// Fails a request whose sender has stopped waiting for it, and that has written nothing.
     pub(super) fn reject_expired(self: Box<Self>, cx: &mut RequestContext) -> Next {
         let error = if self.lease.has_ended(cx) {
-            RequestError::lease_ended()
+            Overload::LeaseEnded.into()
         } else if self.is_forwarded() {
             // If the two clocks disagree, the forwarding node is still waiting. This error makes it try elsewhere.
-            RequestError::Overloaded("the forwarded request expired before it could run".into())
+            RequestError::overloaded("the forwarded request expired before it could run")
         } else {
             RequestError::Timeout { needed: 0, got: 0, missing: Vec::new(), mutation: false }
         };

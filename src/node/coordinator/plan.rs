@@ -8,7 +8,7 @@ use crate::node::replica::DotAllocator;
 use crate::node::types::facts::Found;
 pub use crate::node::types::facts::{Facts, Reach};
 pub use crate::node::types::generation::{TargetGeneration, basis, beside};
-pub use crate::node::types::key::{hides_some, kind, kinds};
+pub use crate::node::types::key::{hides_some, kind};
 use crate::node::types::mutations::Mutations;
 use crate::node::types::needs::{Handling, Needs};
 pub use crate::node::types::traces::Traces;

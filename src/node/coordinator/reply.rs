@@ -43,10 +43,8 @@ pub(super) fn push_proven(
     origin: Origin,
     partition: Partition,
     response: Response,
-    mut proof: Proof,
+    proof: Proof,
 ) {
-    // These errors promise that the request was not applied, which an unanswered forward leaves in doubt.
-    proof.error.take_if(|error| response.result != Err(error.clone().into()));
     if let Origin::Peer { node, ticket } = origin {
         let body = Body::ForwardReply { ticket, response: Box::new(response), proof: Some(Box::new(proof)) };
         return cx.out.send(node, Traffic::Foreground, PeerMessage { partition, body });

@@ -157,7 +157,7 @@ impl Gate {
 }
 
 fn too_late() -> RequestError {
-    RequestError::Overloaded("a flush is still removing the key; the request was not executed".into())
+    RequestError::overloaded("a flush is still removing the key; the request was not executed")
 }
 
 impl Flushes {

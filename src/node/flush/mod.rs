@@ -488,7 +488,10 @@ fn not_applied(error: RequestError) -> RequestError {
         RequestError::Timeout { needed, got, missing, .. } => {
             RequestError::Timeout { needed, got, missing, mutation: false }
         }
+        error if error.lacks_earlier_attempt() => {
+            RequestError::Timeout { needed: 0, got: 0, missing: vec![error.to_string()], mutation: false }
+        }
         error if error.outcome() == Outcome::NotApplied => error,
-        error => RequestError::Overloaded(format!("a flush could not remove a key: {error}")),
+        error => RequestError::overloaded(format!("a flush could not remove a key: {error}")),
     }
 }

@@ -83,7 +83,7 @@ impl Flushes {
         let (me, partitions) = (cx.options.me, partitions(cx));
         let starting = self.pauses.values().filter(|pause| pause.origin == me).count();
         if partitions.iter().any(|partition| starting + self.records(*partition).count() >= FLUSHES_MAX) {
-            return cx.out.pages.push((ticket, Err(RequestError::Overloaded("too many flushes are running".into()))));
+            return cx.out.pages.push((ticket, Err(RequestError::overloaded("too many flushes are running"))));
         }
         let members: Vec<NodeId> = peers(cx).into_iter().filter(|peer| cx.view.is_up(*peer)).chain([me]).collect();
         let missing = members.iter().flat_map(|node| partitions.iter().map(move |at| (*node, *at))).collect_tree();
@@ -207,7 +207,7 @@ impl Flushes {
                 return true;
             }
             let result = match drain.missing.iter().find(|(node, _)| drain.responsive.contains(node)) {
-                Some((node, _)) => Err(RequestError::Overloaded(format!(
+                Some((node, _)) => Err(RequestError::overloaded(format!(
                     "{} is still running commands that began before the flush",
                     cx.view.name_of(*node)
                 ))),

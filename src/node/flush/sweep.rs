@@ -7,7 +7,8 @@ use super::removal::ALL_PARTS;
 use crate::data::consistency::{Consistency, Level};
 use crate::data::flush::KeyPart;
 use crate::data::id::Partition;
-use crate::data::op::{Key, Kind, RequestError, ScanPage, ScanRequest};
+use crate::data::op::{Key, RequestError, ScanPage, ScanRequest};
+use crate::data::types::Type;
 use crate::ring::view::View;
 use crate::wire::carriers::scan::ScanMode;
 use crate::wire::flush::FlushRecord;
@@ -46,7 +47,7 @@ enum Stage {
     Due(u64),
     Listing,
     Removing {
-        keys: Vec<(Key, Kind)>,
+        keys: Vec<(Key, Type)>,
         running: usize,
         has_failed: bool,
     },
@@ -148,9 +149,9 @@ impl Sweep {
         *running += 1;
         let parts: &[KeyPart] = match (self.pass, kind) {
             (Pass::AllParts, _) => ALL_PARTS,
-            (_, Kind::Set) => &[KeyPart::Members],
-            (_, Kind::Hash) => &[KeyPart::Fields],
-            (_, Kind::String | Kind::Siblings | Kind::Flag) => &[KeyPart::Rest],
+            (_, Type::Set) => &[KeyPart::Members],
+            (_, Type::Hash | Type::SortedSet | Type::HyperLogLog | Type::List | Type::Stream) => &[KeyPart::Fields],
+            (_, Type::String | Type::Siblings | Type::Flag) => &[KeyPart::Rest],
         };
         Some((key, parts))
     }

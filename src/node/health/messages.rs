@@ -1,9 +1,9 @@
 //! Decides which messages start a peer's clock, and which stop it. Background work does neither, because it may queue for long.
 
+use crate::data::failure::Overload;
 use crate::data::op::RequestError;
 use crate::node::context::SHARD_TICKET;
 use crate::wire::carriers::probe;
-use crate::wire::carriers::signal::Signal;
 use crate::wire::feed::{Answer, FeedBody};
 use crate::wire::forwarding::{Forwarding, ForwardingBody, Leg};
 use crate::wire::levels::LevelBody;
@@ -68,7 +68,7 @@ pub(super) fn as_answer(message: &Message) -> Option<Timing> {
             Some(Timing::Indirect)
         }
         _ => match &message.response()?.result {
-            Err(error) if error.signal() == Some(Signal::LeaseEnded) => Some(Timing::Indirect),
+            Err(RequestError::Overloaded(Overload::LeaseEnded)) => Some(Timing::Indirect),
             Err(RequestError::Overloaded(_) | RequestError::StoreFailed { .. }) => None,
             _ => Some(Timing::Indirect),
         },

@@ -22,10 +22,10 @@ use super::replica::arena::Arena;
 use super::scheduler::{Backlog, PerWork, SliceStep, Work};
 use super::shard::{Shard, refuse};
 use crate::data::clock::Now;
+use crate::data::failure::Busy;
 use crate::data::id::NodeId;
 use crate::data::op::RequestError;
 use crate::storage::StoreError;
-use crate::wire::carriers::signal::{DISK_FULL, NOT_SENT, QUEUE_EXPIRED};
 use crate::wire::forward::Extra;
 use crate::wire::forwarding::{Forwarding, ForwardingBody};
 use crate::wire::levels::LevelBody;
@@ -129,7 +129,8 @@ impl Lane {
         if message.forward_ticket().is_some_and(|ticket| self.shard.hold_unsent(ticket)) {
             return;
         }
-        let cause = if message.forward_ticket().is_some() { format!("{cause}; {NOT_SENT}") } else { cause };
+        let cause =
+            if message.forward_ticket().is_some() { Busy::NotSent(cause.into()) } else { Busy::Resource(cause.into()) };
         let refusal = message.refused(self.shard.view().name_of(to), Refusal::Busy { cause });
         let epoch = self.shard.epoch();
         self.next_batch.extend(refusal.map(|message| Received { from: to, epoch, arrived_us: now_us, message }));
@@ -177,7 +178,7 @@ impl Lane {
             Event::Peer(received) => received.message.grows(),
             _ => false,
         };
-        lacks_room.then(|| Obstacle::Refused(Refusal::Busy { cause: DISK_FULL.into() }))
+        lacks_room.then(|| Obstacle::Refused(Refusal::Busy { cause: Busy::DiskFull }))
     }
 
     /// Passes an event to the shard, or refuses it. An error means that the store failed.
@@ -211,7 +212,7 @@ impl Lane {
             return None;
         }
         *timeout_us = timeout_us.saturating_sub(waited_us);
-        (*timeout_us == 0).then(|| Obstacle::Refused(Refusal::Busy { cause: QUEUE_EXPIRED.into() }))
+        (*timeout_us == 0).then(|| Obstacle::Refused(Refusal::Busy { cause: Busy::ExpiredInQueue }))
     }
 
     /// Updates the backlog for a new view, and requests a comparison of cluster records with a peer whose epoch

@@ -10,6 +10,8 @@
 //! | 3 | the indexes of lists, sorted sets and streams | `indexes` |
 //! | 4 | the keys that the earlier release could not index | `indexes` |
 //!
+//! Stored replies are not converted, because they soon expire. `replies` decodes them when a retry asks for one.
+//!
 //! Every batch stores the position of the next one, so a migration continues after a crash at any point.
 //!
 //! ```text
@@ -19,6 +21,7 @@
 mod contexts;
 mod indexes;
 mod record;
+pub(crate) mod replies;
 mod users;
 
 use std::fmt;

@@ -66,6 +66,7 @@ fn in_doubt(refusal: RequestError) -> RequestError {
         | RequestError::Timeout { needed, got, missing, .. } => {
             RequestError::Timeout { needed, got, missing, mutation: true }
         }
+        error if error.lacks_earlier_attempt() => error,
         error => RequestError::Timeout { needed: 0, got: 0, missing: vec![error.to_string()], mutation: true },
     }
 }
@@ -220,7 +221,6 @@ impl Command {
                 time_ms: Some(place.time_ms),
                 age_ms: reports_age.then_some(0),
                 session: session.take().map(extend),
-                error: None,
                 policy: None,
             });
         }

@@ -27,6 +27,7 @@ use crate::node::coordinator::{Attachment, Coordinator, Origin, ShardState, chec
 use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Stats;
+use crate::node::migrate::replies::row_of_version_7;
 use crate::node::replica::garbage::Omit;
 use crate::node::replica::gc::agreed;
 use crate::node::replica::{Overlay, Replica};
@@ -170,9 +171,9 @@ impl Draft {
     ) -> Result<Option<StoredReply>, StoreError> {
         let mut first = row.read(&self.execute(cx, Request::new(row.key.clone(), Op::Get))?);
         let Some(op_id) = request.op_id.filter(|_| first.is_none()) else { return Ok(first) };
-        let unknown = || StoredReply { result: Err(RequestError::reply_lost()), unchanged: true, place: None };
+        let unknown = || StoredReply { result: Err(RequestError::ReplyLost), unchanged: true, place: None };
         // An attempt that changed nothing has left a stored reply, but no operation ID.
-        if let Some(old) = ReplyRow::of_version_7(request) {
+        if let Some(old) = row_of_version_7(request) {
             first = old.read(&self.execute(cx, Request::new(old.key.clone(), Op::Get))?);
         }
         if first.is_none() && !self.knows(cx, op_id)? {

@@ -148,7 +148,7 @@ impl Leader {
             }
             _ if self.queue.len() >= QUEUE_MAX => {
                 command
-                    .fail(cx, RequestError::Overloaded(format!("{QUEUE_MAX} serial commands wait for the partition")));
+                    .fail(cx, RequestError::overloaded(format!("{QUEUE_MAX} serial commands wait for the partition")));
             }
             _ => {
                 command.rounds_before = self.rounds;

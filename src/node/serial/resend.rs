@@ -65,7 +65,7 @@ impl Command {
 
 /// Encodes the reply that a first attempt carries. `unchecked` is the leader's causal context, if that may lack plain writes.
 pub(super) fn encode_reply(reply: &StoredReply, unchecked: Option<&Context>) -> Bytes {
-    codec::encode(&(reply, unchecked))
+    codec::encode_v7(&(reply, unchecked))
 }
 
 /// Decodes a carried reply, unless its leader may have missed a plain write to `key`. That leader would have replaced its
@@ -76,8 +76,7 @@ pub(super) fn decode_reply(
     key: &Key,
     value: &[u8],
 ) -> Result<Option<StoredReply>, StoreError> {
-    let decoded: Option<(StoredReply, Option<Context>)> = codec::decode(value, codec::MESSAGE_BYTES_MAX).ok();
-    let Some((reply, unchecked)) = decoded else { return Ok(None) };
+    let Some((reply, unchecked)) = StoredReply::decode_with::<Option<Context>>(value) else { return Ok(None) };
     let Some(seen) = unchecked else { return Ok(Some(reply)) };
     let news: Vec<Interval> =
         seen.missing(cx.seen(partition)?).filter(|dots| dots.incarnation != Incarnation::SERIAL).collect();

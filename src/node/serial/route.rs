@@ -195,7 +195,7 @@ impl Serial {
         if let Some(node) = full.filter(|node| command.asks_for_room() && !self.peers.spares(cx, partition, *node)) {
             if self.peers.is_surely_full(node, cx.now.mono_us) || command.has_expired(cx) {
                 command
-                    .fail(cx, RequestError::Overloaded(format!("the disk of {} is nearly full", view.name_of(node))));
+                    .fail(cx, RequestError::overloaded(format!("the disk of {} is nearly full", view.name_of(node))));
             } else {
                 self.router.pause(cx, command);
             }
@@ -302,7 +302,7 @@ impl Serial {
     fn forward(&mut self, cx: &mut SerialContext, command: Command, to: NodeId) {
         let count = self.router.forwards.len() + self.router.paused.len();
         if count >= cx.options.requests_max {
-            return command.fail(cx, RequestError::Overloaded(format!("{count} serial commands are in flight")));
+            return command.fail(cx, RequestError::overloaded(format!("{count} serial commands are in flight")));
         }
         // An idle link may have been cut long ago, and a command that cannot be sent again would fail on it.
         let is_at_risk = !command.is_repeatable() && !command.is_first_attempt() && !command.continues_unit();

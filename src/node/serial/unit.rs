@@ -41,7 +41,7 @@ impl Unit {
 /// Returns the error for a step of a unit that is not open.
 pub(super) fn unit_lost() -> RequestError {
     let cause = "the serial transaction or script took too long or lost its leader, and none of it was applied";
-    RequestError::Overloaded(cause.into())
+    RequestError::overloaded(cause)
 }
 
 impl Leader {
@@ -127,7 +127,7 @@ impl Leader {
         let bytes_max = cx.proposal_bytes_max();
         if draft.bytes > bytes_max {
             let cause = format!("a serial transaction or script may write at most {bytes_max} bytes; none was applied");
-            command.fail(cx, RequestError::Overloaded(cause));
+            command.fail(cx, RequestError::overloaded(cause));
             return Ok(Some(Stage::Idle));
         }
         command.conclude(cx, answer, &self.acks);

@@ -1,6 +1,7 @@
 //! Handles messages from peers: serves reads and writes as a replica, and routes all other messages to their component.
 
 use crate::data::clock::Now;
+use crate::data::failure::Busy;
 use crate::data::id::{Dot, NodeId, OpId, Partition, StoreId};
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
@@ -23,7 +24,6 @@ use crate::wire::message::{Body, Fence, Kept, LogRow, PeerMessage, Reading, Refu
 use crate::wire::row_digests::SyncPage;
 
 use super::{Background, Shard, reply};
-use crate::wire::carriers::signal::FENCED;
 use crate::wire::forward::Forward;
 
 /// The contents of a [`Body::Repair`] message.
@@ -78,7 +78,7 @@ impl Shard {
                 out.send_background(from, partition, Body::Fenced { store });
             }
             let name = self.view.name_of(self.options.me);
-            let refusal = Refusal::Busy { cause: FENCED.into() };
+            let refusal = Refusal::Busy { cause: Busy::Fenced };
             let refused = message.refused(name, refusal);
             refused.into_iter().for_each(|message| out.send(from, Traffic::Foreground, message));
             return Ok(());

@@ -79,7 +79,7 @@ impl Shard {
         let me = self.options.me;
         let refusal = match self.view.takes_requests(me) {
             true if self.feeds.len() + self.surveys.pending.len() < ROUNDS_MAX => None,
-            true => Some(RequestError::Overloaded("too many consumers are reading the change feed".into())),
+            true => Some(RequestError::overloaded("too many consumers are reading the change feed")),
             false => Some(not_in_layout(&self.view, me)),
         };
         if let Some(error) = refusal {

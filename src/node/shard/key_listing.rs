@@ -8,9 +8,10 @@ use std::ops::Bound::{Excluded, Included};
 
 use crate::data::clock::AsOf;
 use crate::data::object::Object;
-use crate::data::op::{Key, Kind, ScanPage, ScanRequest};
+use crate::data::op::{Key, ScanPage, ScanRequest};
 use crate::data::path::{Component, Path, parse_row_key, row_prefix, split_row_key};
 use crate::data::row::Row;
+use crate::data::types::Type;
 use crate::node::coordinator::plan;
 use crate::node::replica::{Overlay, corrupt, decode, try_scan, upper_bound};
 use crate::node::replies::REPLIES;
@@ -39,7 +40,7 @@ struct Listed {
     hash: u64,
     key: Key,
     /// `None` if the key has no live value.
-    kind: Option<Kind>,
+    kind: Option<Type>,
     /// The Unix milliseconds in which no examined row expires.
     valid_ms: std::ops::Range<u64>,
 }
@@ -292,7 +293,7 @@ impl ScannedKey {
         let object = Object::new(std::mem::take(&mut self.rows));
         let kind = plan::kind(&object, wall_ms).or(self.listed.kind);
         let was_known = std::mem::replace(&mut self.listed.kind, kind).is_some();
-        if matches!(kind, Some(Kind::String | Kind::Set)) {
+        if matches!(kind, Some(Type::String | Type::Set)) {
             return Resume::NextKey;
         }
         if self.looked > SCAN_ROWS_MAX {
@@ -300,7 +301,8 @@ impl ScannedKey {
                 component <= Component::Deadline || object.will_end(wall_ms) || object.endless_generation().is_some();
             // At the row limit, assume that the key is live. Listing an expired key is better than omitting a live one
             // or blocking the shard.
-            self.listed.kind = kind.or_else(|| may_be_live.then(|| kind_of(component)));
+            let last_type = || object.rows.iter().last().and_then(|(path, _)| Type::of_path(path));
+            self.listed.kind = kind.or_else(|| may_be_live.then(|| last_type().unwrap_or(Type::String)));
             return Resume::NextKey;
         }
         // Keep the rows that carry expiry times: they decide whether later rows are live.
@@ -315,7 +317,7 @@ impl ScannedKey {
             [(_, Row::Register(text))]
                 if text.payload.is_some() && text.deadline_ms.is_none_or(|at_ms| at_ms > wall_ms) =>
             {
-                Some(Kind::String)
+                Some(Type::String)
             }
             _ => plan::kind(&Object::new(self.rows), wall_ms).or(self.listed.kind),
         };
@@ -332,15 +334,4 @@ fn expiries(row: &Row) -> impl Iterator<Item = u64> {
         Row::Births(_) | Row::Sibling(_) | Row::Counter { .. } | Row::Retried(_) => (&[][..], None),
     };
     registers.iter().filter_map(|register| register.deadline_ms).chain(at_ms)
-}
-
-/// Returns the data type of a key that has a live row of this kind.
-fn kind_of(component: Component) -> Kind {
-    match component {
-        Component::Member => Kind::Set,
-        Component::Field | Component::FieldCounter | Component::FieldRetry => Kind::Hash,
-        Component::Sibling => Kind::Siblings,
-        Component::Flag => Kind::Flag,
-        Component::Register | Component::Deadline | Component::Counter | Component::Retry => Kind::String,
-    }
 }

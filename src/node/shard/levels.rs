@@ -6,14 +6,14 @@ use super::Shard;
 use crate::data::clock::Now;
 use crate::data::context::Context;
 use crate::data::id::{NodeId, OpId, Partition};
-use crate::data::op::{Key, Request, Response};
-use crate::data::terms::{Proof, Terms, TermsError};
+use crate::data::op::{Key, Request};
+use crate::data::terms::{Terms, TermsError};
 use crate::node::coordinator::unit::bundle::Interpreter;
 use crate::node::coordinator::{Attachment, Origin};
 use crate::node::effects::Effects;
 use crate::node::event::ClientRequest;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::io::{RequestTicket, Traffic};
+use crate::node::io::Traffic;
 use crate::node::replica::Overlay;
 use crate::node::shortcuts::Shortcuts;
 use crate::node::{freshness, probes, serial, session};
@@ -62,7 +62,7 @@ impl Shard {
         if call.terms.is_some() || has_policy {
             match self.is_serial(now, &call.request, call.terms.as_deref().unwrap_or(&Terms::default())) {
                 Err(error) => {
-                    refuse_terms(ticket, error, out);
+                    out.refuse(ticket, error.into());
                     return Ok(());
                 }
                 Ok(true) => return self.with_serial(now, overlay, out, |serial, cx| serial.handle_request(cx, call)),
@@ -289,9 +289,4 @@ impl Shard {
         self.stats.add("freshness_probes_total", probes.len() as u64);
         probes.into_iter().for_each(|(to, message)| out.send(to, Traffic::Foreground, message));
     }
-}
-
-fn refuse_terms(ticket: RequestTicket, error: TermsError, out: &mut Effects) {
-    let response = Response { result: Err(error.clone().into()), receipt: Default::default() };
-    out.answer(ticket, response, Some(Proof { error: Some(error), ..Proof::default() }));
 }

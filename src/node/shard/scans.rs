@@ -6,7 +6,7 @@ use crate::data::consistency::{Consistency, Level};
 use crate::data::context::Context;
 use crate::data::flush::Cutoff;
 use crate::data::id::NodeId;
-use crate::data::op::{Key, Kind, Op, Request, RequestError, ScanPage, ScanRequest};
+use crate::data::op::{Key, Op, Reply, Request, RequestError, ScanPage, ScanRequest};
 use crate::data::types::Type;
 use crate::node::coordinator::{Attachment, Origin};
 use crate::node::effects::Effects;
@@ -224,7 +224,7 @@ impl Shard {
         let mut merged = merge(pages);
         if scanning.scan.mode() == ScanMode::Stored {
             // A flush must also complete a removal that too few owners have. Its last pass ignores the listed type.
-            merged.keys.iter_mut().for_each(|(_, kind)| *kind = kind.or(Some(Kind::String)));
+            merged.keys.iter_mut().for_each(|(_, kind)| *kind = kind.or(Some(Type::String)));
         }
         let disputed: Vec<(usize, Key)> = merged
             .keys
@@ -350,7 +350,7 @@ impl Shard {
             let Stage::Reading { merged, waiting, .. } = &mut scanning.stage else { continue };
             match result {
                 Ok(reply) => {
-                    merged.keys[place].1 = Type::of_reply(&reply).and_then(|types| Some(types.first()?.kind()));
+                    merged.keys[place].1 = if let Reply::Kind(kind) = reply { kind } else { None };
                     *waiting -= 1;
                     if *waiting == 0 {
                         end(scanning, out);

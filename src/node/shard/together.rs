@@ -2,11 +2,11 @@
 
 use super::{Shard, reply};
 use crate::data::clock::Now;
+use crate::data::failure::Busy;
 use crate::data::id::{NodeId, Partition};
 use crate::node::effects::Effects;
 use crate::node::replica::Overlay;
 use crate::storage::StoreError;
-use crate::wire::carriers::signal::DISK_FULL;
 use crate::wire::message::{Body, PeerMessage, Refusal};
 use crate::wire::together::Together;
 
@@ -29,7 +29,7 @@ impl Shard {
             let message = PeerMessage { partition, body };
             if self.has_room || !message.body.grows() {
                 self.handle_message(now, from, Box::new(message), overlay, out)?;
-            } else if let Some(refusal) = message.refused("", Refusal::Busy { cause: DISK_FULL.into() }) {
+            } else if let Some(refusal) = message.refused("", Refusal::Busy { cause: Busy::DiskFull }) {
                 reply(out, from, partition, refusal.body);
             }
         }

@@ -2,13 +2,13 @@
 
 use super::{Shard, reply};
 use crate::data::clock::Now;
+use crate::data::failure::Busy;
 use crate::data::id::{NodeId, Partition};
 use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Traffic;
 use crate::node::replica::Overlay;
 use crate::storage::StoreError;
-use crate::wire::carriers::signal::DISK_FULL;
 use crate::wire::levels::LevelBody;
 use crate::wire::message::{Body, Counted, Kept, Refusal, Role, Ticket};
 use crate::wire::together::Together;
@@ -74,7 +74,7 @@ impl Shard {
     ) -> Result<(), StoreError> {
         let alone = part.alone();
         if !self.has_room && alone.grows() {
-            let refusal = alone.refused("", Refusal::Busy { cause: DISK_FULL.into() });
+            let refusal = alone.refused("", Refusal::Busy { cause: Busy::DiskFull });
             refusal.into_iter().for_each(|refusal| out.send(from, Traffic::Foreground, refusal));
             Ok(())
         } else if let [write] = part.writes {

@@ -596,7 +596,7 @@ fn a_queue_excludes_other_locks_until_its_silent_driver_expires() {
 fn a_driver_of_protocol_8_is_made_to_send_its_commands_one_by_one() {
     let mut cluster = Cluster::new();
     let (lock_id, place) = (cluster.lock_id(7), Place { number: 1, is_first: true });
-    let declined = Err(RequestError::Overloaded("the command must wait for the one before it".into()));
+    let declined = Err(RequestError::overloaded("the command must wait for the one before it"));
     assert_eq!(cluster.act_and_wait("k", Action::Take { lock_id, place, waited_us: 0 }), declined);
     cluster.lock_firmly(7, "k").unwrap();
     assert_eq!(cluster.act_and_wait("k", Action::Step { lock_id, place, is_last: true, is_timed: false }), declined);

@@ -3,9 +3,10 @@
 use super::cuts::increment;
 use super::{Cluster, put};
 use crate::data::consistency::Consistency;
+use crate::data::failure::Invalid;
 use crate::data::id::Partition;
 use crate::data::list::{End, ListOp};
-use crate::data::op::{Condition, DeadlineCondition, Op, Reply, Request, RequestError, SetExpiry};
+use crate::data::op::{Condition, DeadlineCondition, Op, Reply, Request, SetExpiry};
 use crate::data::terms::Terms;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::Replica;
@@ -35,7 +36,7 @@ fn only_a_large_reply_needs_a_row_and_a_retry_gets_either() {
         cluster.wait(90);
         cluster.isolate(Some(0));
         let other = Request { op: Op::GetDelete, ..retry.clone() };
-        assert_eq!(cluster.call(1, other, Terms::default()).0.result, Err(RequestError::id_reused()));
+        assert_eq!(cluster.call(1, other, Terms::default()).0.result, Err(Invalid::IdReused.into()));
         assert_eq!(cluster.call(3, retry, Terms::default()).0.result, Ok(reply));
         cluster.isolate(None);
         (0..1_000).for_each(|_| cluster.tick(1_000));

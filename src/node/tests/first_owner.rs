@@ -2,6 +2,7 @@
 
 use super::{Cluster, put};
 use crate::data::consistency::{Consistency, Level};
+use crate::data::failure::Invalid;
 use crate::data::op::{Op, Outcome, Reply, Request, RequestError};
 use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
 use crate::data::terms::Terms;
@@ -110,7 +111,7 @@ fn a_rejection_reaches_the_client_once_the_silent_first_owner_answers() {
         (0..1_500).for_each(|_| cluster.tick(1));
         assert!(cluster.count("forward_retries_total") > 0);
         cluster.cut.clear();
-        assert_eq!(cluster.answer(ticket).0.result, Err(RequestError::id_reused()), "{node} {lost:?}");
+        assert_eq!(cluster.answer(ticket).0.result, Err(Invalid::IdReused.into()), "{node} {lost:?}");
     }
 }
 

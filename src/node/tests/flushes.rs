@@ -189,7 +189,9 @@ fn a_flush_fails_rather_than_split_a_compound_command() {
     assert!(barrier.enter(databases).is_none());
     assert_eq!(cluster.run(1, "k", increment()), Reply::Integer(1), "the running command continues");
     cluster.now.mono_us += 500_000;
-    assert!(matches!(error_of(&mut cluster, None), RequestError::Overloaded(cause) if cause.contains("still running")));
+    assert!(
+        matches!(error_of(&mut cluster, None), RequestError::Overloaded(cause) if cause.to_string().contains("still running"))
+    );
     submit(&mut cluster, FlushOrder::Cancel { id: 1 });
     await_reply(&mut cluster);
     assert!(barrier.enter(databases).is_some());

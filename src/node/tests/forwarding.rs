@@ -3,8 +3,9 @@
 use super::cuts::names;
 use super::{Cluster, put, text};
 use crate::data::consistency::Consistency;
+use crate::data::failure::Overload;
 use crate::data::list::{End, ListOp};
-use crate::data::op::{Op, Reply, RequestError, Response};
+use crate::data::op::{Op, Reply, Response};
 use crate::data::terms::Terms;
 use crate::node::event::{Event, News, Received};
 use crate::node::injected_bugs::InjectedBug;
@@ -87,7 +88,7 @@ fn a_write_reads_the_clock_of_a_new_link_first() {
 #[test]
 fn a_clients_write_is_refused_after_its_lease() {
     let mut cluster = Cluster::new();
-    for (lease_us, result) in [(0, Err(RequestError::lease_ended())), (50_000, Ok(Reply::Bool(true)))] {
+    for (lease_us, result) in [(0, Err(Overload::LeaseEnded.into())), (50_000, Ok(Reply::Bool(true)))] {
         let (ticket, until_us) = (cluster.requests + 1, cluster.now.mono_us + lease_us);
         cluster.nodes[0].1.extend_lease(ticket, until_us);
         assert_eq!(cluster.at_level(0, put("v"), Consistency::default()).result, result);

@@ -2,8 +2,8 @@
 
 use super::{Cluster, put, text};
 use crate::data::consistency::Consistency;
-use crate::data::op::{Op, Reply};
-use crate::data::terms::{Terms, TermsError};
+use crate::data::op::{Op, Reply, RequestError};
+use crate::data::terms::Terms;
 
 fn max_age() -> Terms {
     Terms { max_age_ms: Some(500), ..Terms::default() }
@@ -70,7 +70,7 @@ fn probes_stop_after_the_last_read() {
 #[test]
 fn a_write_has_no_maximum_age() {
     let mut cluster = proven();
-    assert!(matches!(cluster.run_with(0, "k", put("new"), max_age()).1.error, Some(TermsError::Conflict(_))));
+    assert!(matches!(cluster.run_with(0, "k", put("new"), max_age()).0.result, Err(RequestError::Conflict(_))));
     assert_eq!(cluster.run(0, "k", Op::Get), text("old"));
     let count = |level| cluster.count(&format!("requests_by_level_total/{level}"));
     assert_eq!(["quorum", "max-age"].map(count), [2, 1]);

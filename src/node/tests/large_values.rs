@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::data::consistency::Level;
+use crate::data::failure::Busy;
 use crate::data::op::DeadlineCondition;
-use crate::wire::carriers::signal::QUEUE_EXPIRED;
 
 /// Returns a cluster with a fallback node, in which only requests move data, and a `SET` of 8 MiB with the reply that reads it.
 fn large_set() -> (Cluster, Request, Reply) {
@@ -93,7 +93,7 @@ fn a_retry_removes_the_collection_that_its_value_has_replaced() {
     let (mut cluster, request, _) = large_set();
     cluster.run(0, "k", set_field("old", 1));
     retry_at_second_owner(&mut cluster, request);
-    assert_eq!(cluster.run(2, "k", Op::Kinds), Reply::Kinds(vec![crate::data::op::Kind::String]));
+    assert_eq!(cluster.run(2, "k", Op::Kinds), Reply::Kinds(vec![crate::data::op::Type::String]));
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn expire_reads(cluster: &mut Cluster) -> usize {
     for ((at_us, _), (node, event)) in std::mem::take(&mut cluster.queue) {
         match event {
             Some(Event::Peer(Received { epoch, message, .. })) if matches!(message.body(), Some(Body::Read { .. })) => {
-                let message = message.refused("peer", Refusal::Busy { cause: QUEUE_EXPIRED.into() }).unwrap();
+                let message = message.refused("peer", Refusal::Busy { cause: Busy::ExpiredInQueue }).unwrap();
                 let refusal = Received { from: cluster.nodes[node].0, epoch, arrived_us: 0, message };
                 cluster.schedule(at_us, 0, Some(Event::Peer(refusal)));
                 count += 1;

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::data::decimal::Decimal;
+use crate::data::failure::Busy;
 use crate::data::op::RequestError;
 use crate::wire::message::Refusal;
 
@@ -62,7 +63,9 @@ fn refuse_writes(cluster: &mut Cluster) {
                     .chain(message.data())
                     .any(|it| matches!(it.body, Body::Replicate { .. })) =>
             {
-                let message = message.refused("peer", Refusal::Busy { cause: "the queue is full".into() }).unwrap();
+                let message = message
+                    .refused("peer", Refusal::Busy { cause: Busy::Resource("the queue is full".into()) })
+                    .unwrap();
                 let refusal = Received { from: cluster.nodes[node].0, epoch, arrived_us: 0, message };
                 cluster.schedule(cluster.now.mono_us, 0, Some(Event::Peer(refusal)));
             }
@@ -105,6 +108,6 @@ fn a_retry_that_reaches_no_owner_after_the_handoff_claims_no_copy() {
         cluster.unreachable = vec![0, 1, 2];
         [3, 4].into_iter().for_each(|node| cluster.show_up(node, |other| other >= 3));
         let (response, _) = cluster.call(4, Request { fresh: false, ..first }, Terms::default());
-        assert_eq!(response.result, Err(RequestError::reply_lost()), "{op:?} : {response:?}");
+        assert_eq!(response.result, Err(RequestError::ReplyLost), "{op:?} : {response:?}");
     }
 }

@@ -75,6 +75,7 @@ use super::replica::ordered::score_index;
 use super::shard::{Shard, refuse};
 use crate::data::clock::Now;
 use crate::data::consistency::{Consistency, Receipt};
+use crate::data::failure::Busy;
 use crate::data::id::{Incarnation, NodeId, OpId};
 use crate::data::op::{Condition, Key, Op, Reply, Request, Response, ScanPage, SetExpiry};
 use crate::data::path::key_prefix;
@@ -397,7 +398,12 @@ impl Cluster {
             Some(Event::Peer(received)) if !shard.admits(received.from, received.epoch, &received.message) => {}
             Some(Event::Peer(received)) if !shard.has_room && received.message.grows() => {}
             Some(Event::Peer(received)) if self.refuses_forwards && received.message.is_forward() => {
-                refuse(Event::Peer(received), "owner", Refusal::Busy { cause: "busy".into() }, &mut out);
+                refuse(
+                    Event::Peer(received),
+                    "owner",
+                    Refusal::Busy { cause: Busy::Resource("busy".into()) },
+                    &mut out,
+                );
             }
             Some(event) => shard.handle_event(now, event, &mut overlay, &mut out)?,
             None => {}

@@ -4,16 +4,19 @@ use super::{ClientRequest, Cluster, Event, put, text};
 use crate::data::clock::Hlc;
 use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
+use crate::data::failure::Invalid;
 use crate::data::id::{OpId, Partition};
 use crate::data::list::{End, ListOp};
 use crate::data::mutation::Mutation;
-use crate::data::op::{Condition, Key, Kind, Op, Reply, Request, RequestError, ScanRequest, SetExpiry};
+use crate::data::op::{Condition, Key, Op, Reply, Request, ScanRequest, SetExpiry};
 use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
 use crate::data::terms::Terms;
+use crate::data::types::Type;
 use crate::node::hints::inspect_hint;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
-use crate::node::replies::{ReplyRow, StoredReply};
+use crate::node::migrate::replies::row_of_version_7;
+use crate::node::replies::until_ms;
 use crate::storage::{Space, Storage};
 
 fn increment() -> Op {
@@ -133,7 +136,7 @@ fn a_write_under_the_id_of_another_is_refused() {
                 let others = others.into_iter().filter(|other| *other != op).map(|op| Request { op, ..first.clone() });
                 for other in others.chain([Request { key: Key::new("k2"), ..first.clone() }]) {
                     let result = cluster.call(1, other.clone(), terms.clone()).0.result;
-                    assert_eq!(result, Err(RequestError::id_reused()), "{other:?} after {op:?}, {terms:?}");
+                    assert_eq!(result, Err(Invalid::IdReused.into()), "{other:?} after {op:?}, {terms:?}");
                 }
                 assert_eq!(cluster.call(2, first.clone(), terms.clone()).0.result, reply, "{op:?}");
             }
@@ -206,7 +209,7 @@ fn a_stored_reply_is_not_listed_and_ends_with_its_operation_id() {
     assert!(!cluster.nodes[1].1.replica().loaded(Partition(0)).unwrap().ends, "writes need no expiry checks");
     let scan = ScanRequest { partition: Partition(0), after: None, limit: 10, timeout_us: 1_000_000, majority: true };
     cluster.deliver(1, Event::Scan { ticket: 0, scan: scan.in_every_namespace() });
-    assert_eq!(cluster.pages[0].keys, [(Key::new("k"), Kind::String)]);
+    assert_eq!(cluster.pages[0].keys, [(Key::new("k"), Type::String)]);
     (0..900).for_each(|_| cluster.tick(1_000));
     assert_eq!(cluster.rows(1), 1);
 }
@@ -229,11 +232,11 @@ fn an_owner_that_has_only_the_id_of_a_write_does_not_vouch_for_it() {
     }
 }
 
-/// Stores the reply to `request` as a cluster of version 7 did.
-fn store_old_reply(cluster: &mut Cluster, request: &Request, reply: Reply, unchanged: bool) {
-    let (row, reply) =
-        (ReplyRow::of_version_7(request).unwrap(), StoredReply { result: Ok(reply), unchanged, place: None });
-    let op = row.store(&reply, request, cluster.nodes[0].1.options(), cluster.now.wall_ms);
+/// Stores the encoded reply `value` to `request` as a cluster of version 7 did.
+fn store_old_reply(cluster: &mut Cluster, request: &Request, value: &'static [u8]) {
+    let row = row_of_version_7(request).unwrap();
+    let expiry = SetExpiry::At(until_ms(request, cluster.nodes[0].1.options(), cluster.now.wall_ms));
+    let op = Op::Set { value: value.into(), expiry, condition: Condition::Always, old: false };
     let store = Request { key: row.key, ..cluster.request("k", op, Consistency::default()) };
     cluster.call(0, store, Terms::default()).0.result.unwrap();
 }
@@ -248,8 +251,8 @@ fn a_retry_gets_the_reply_that_version_7_has_stored() {
         // The only attempt of a write keeps no reply.
         let request = Request { fresh: true, remember: false, ..pop.clone() };
         cluster.deliver(0, Event::Request(ClientRequest { ticket: u64::MAX, request, terms: None, sole: true }));
-        let popped = cluster.answer(u64::MAX).0.result.unwrap();
-        store_old_reply(&mut cluster, &pop, popped, false);
+        assert_eq!(cluster.answer(u64::MAX).0.result, Ok(Reply::Members(vec!["a".into()])));
+        store_old_reply(&mut cluster, &pop, &[5, 0, 6, 1, 1, b'a', 0, 0]);
         assert_eq!(cluster.call(1, pop, terms).0.result, Ok(Reply::Members(vec!["a".into()])), "{serial:?}");
         assert_eq!(cluster.run(0, "k", ListOp::Length.into_op()), Reply::Integer(1));
     }
@@ -259,7 +262,7 @@ fn a_retry_gets_the_reply_that_version_7_has_stored() {
 fn a_serial_write_that_changed_nothing_at_version_7_does_not_run_again() {
     let (mut cluster, terms) = (Cluster::new(), Terms { serial: Some(true), ..Terms::default() });
     let delete = named(&mut cluster, Op::Delete);
-    store_old_reply(&mut cluster, &delete, Reply::Bool(false), true);
+    store_old_reply(&mut cluster, &delete, &[5, 0, 0, 0, 1, 0]);
     cluster.run(0, "k", put("later"));
     assert_eq!(cluster.call(1, delete, terms).0.result, Ok(Reply::Bool(false)));
     assert_eq!(cluster.run(0, "k", Op::Get), text("later"));

@@ -316,7 +316,10 @@ fn a_majority_of_full_disks_refuses_additions_and_serves_reads_and_removals() {
         // The write that reveals the full disks may still be chosen.
         let count = 1 + u8::from(cluster.serially(entry, increment()).is_ok());
         let refusal = cluster.serially(entry, increment());
-        assert!(matches!(&refusal, Err(RequestError::Overloaded(why)) if why.contains("nearly full")), "{refusal:?}");
+        assert!(
+            matches!(&refusal, Err(RequestError::Overloaded(why)) if why.to_string().contains("nearly full")),
+            "{refusal:?}"
+        );
         assert_eq!(cluster.serially(entry, Op::Get), Ok(text(&count.to_string())));
         assert_eq!(cluster.serially(entry, Op::Delete), Ok(Reply::Bool(true)));
         cluster.full.clear();

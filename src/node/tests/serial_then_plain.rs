@@ -79,7 +79,7 @@ fn a_plain_write_replaces_or_removes_a_value_of_any_type() {
             assert_eq!(cluster.plainly(node, op.clone(), strict()).result, Ok(Reply::Bool(true)), "{write:?} {op:?}");
             cluster.cut.clear();
             cluster.isolate(None);
-            let kinds = if op == Op::Delete { Vec::new() } else { vec![crate::data::op::Kind::String] };
+            let kinds = if op == Op::Delete { Vec::new() } else { vec![crate::data::op::Type::String] };
             assert_eq!(cluster.run(0, "k", Op::Kinds), Reply::Kinds(kinds), "{write:?} {op:?} at node {node}");
             assert_eq!(cluster.run(0, "k", Op::Get), if op == Op::Delete { Reply::Value(None) } else { text("0") });
         }

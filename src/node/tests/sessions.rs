@@ -2,7 +2,7 @@
 
 use super::{Cluster, put, text};
 use crate::data::consistency::Consistency;
-use crate::data::op::{Condition, Op, Reply, SetExpiry};
+use crate::data::op::{Condition, Op, Reply, RequestError, SetExpiry};
 use crate::data::terms::{Terms, TermsError};
 use crate::data::token::SessionToken;
 use crate::wire::unit::{Action, Envelope, LockId};
@@ -23,7 +23,7 @@ impl Session {
         let request = self.cluster.request(key, op, self.consistency);
         let terms = Terms { session: Some(self.token.clone()), max_age_ms: self.max_age_ms, ..Terms::default() };
         let (response, proof) = self.cluster.call(node, request, terms);
-        proof.error.map_or(Ok(()), Err)?;
+        response.result.as_ref().err().and_then(RequestError::terms).map_or(Ok(()), Err)?;
         self.token = proof.session.unwrap().to_string().parse().unwrap();
         Ok(response.result.unwrap())
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::{Cluster, put};
 use crate::data::consistency::Consistency;
+use crate::data::failure::Overload;
 use crate::data::op::{Key, Op, Outcome, Reply, Request, RequestError, Response};
 use crate::data::terms::Terms;
 use crate::node::event::{ClientRequest, Event, News};
@@ -196,7 +197,7 @@ fn a_long_unit_keeps_its_key_despite_a_cut_link_or_a_second_succession() {
 #[test]
 fn a_node_that_is_cut_off_releases_a_client_with_a_lease() {
     let (mut cluster, quorum) = (Cluster::new(), Consistency::default());
-    assert_eq!(cluster.write_with_lease(quorum, 0).0, Err(RequestError::lease_ended()));
+    assert_eq!(cluster.write_with_lease(quorum, 0).0, Err(Overload::LeaseEnded.into()));
     cluster.cut.extend([(0, 1), (0, 2)]);
     for (outcome, most_ms) in [(Outcome::Unknown, 150), (Outcome::NotApplied, 0)] {
         let (result, took_ms) = cluster.write_with_lease(quorum, 90_000);

@@ -8,7 +8,7 @@ use super::generation::generation_for_addition;
 use super::needs::{Handling, OwnRows, PreRead};
 use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_count, check_sizes, distinct, page};
 use crate::data::collect::CollectTree;
-use crate::data::failure::{Failure, Invalid};
+use crate::data::failure::Invalid;
 use crate::data::object::Object;
 use crate::data::op::{Reply, RequestError};
 use crate::data::operation::HashOp;
@@ -146,7 +146,7 @@ fn names(pairs: &[(Bytes, Bytes)]) -> impl Iterator<Item = &Bytes> {
 /// Refuses field names with the prefix that is reserved for storing sorted sets and HyperLogLogs.
 pub(super) fn check_names<'a>(fields: impl IntoIterator<Item = &'a Bytes>) -> Result<(), RequestError> {
     let is_reserved = fields.into_iter().any(|field| field.starts_with(RESERVED));
-    if is_reserved { Err(Failure::Invalid(Invalid::ReservedField).into()) } else { Ok(()) }
+    if is_reserved { Err(Invalid::ReservedField.into()) } else { Ok(()) }
 }
 
 /// Writes fields of a sorted set or HyperLogLog. Unlike `HSET`, it creates no expiry row if `values` is empty.

@@ -8,7 +8,7 @@ use super::needs::{Handling, OwnRows, PreRead};
 use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces};
 use crate::data::collect::CollectTree;
 use crate::data::object::Object;
-use crate::data::op::{Kind, Reply, RequestError};
+use crate::data::op::{Reply, RequestError};
 use crate::data::operation::{KeyOp, Operation};
 use crate::data::path::Component;
 use crate::data::row::Row;
@@ -52,7 +52,8 @@ impl DataType for KeyOp {
 
     fn answer(&self, &Found { object, wall_ms, .. }: &Found) -> Reply {
         match self {
-            Self::Type | Self::Types => Type::reply(types(object, wall_ms), *self == Self::Type),
+            Self::Type => Reply::Kind(kind(object, wall_ms)),
+            Self::Types => Reply::Kinds(types(object, wall_ms)),
             Self::Expiry => Reply::Deadline(object.is_visible(wall_ms).then(|| deadline(object, wall_ms))),
             Self::FinishDelete => Reply::Bool(true),
             Self::Exists | Self::SetExpiry(..) | Self::Delete | Self::DeleteRest => {
@@ -109,23 +110,20 @@ pub(crate) fn may_be_reset(object: &Object, wall_ms: u64) -> bool {
         })
 }
 
+/// Returns the data type of each live row of the key.
+fn live_types(object: &Object, wall_ms: u64) -> impl Iterator<Item = Type> {
+    let visible = object.rows.iter().filter(move |(path, row)| object.path_is_visible(path, row, wall_ms));
+    visible.filter_map(|(path, _)| Type::of_path(path))
+}
+
 /// Returns every data type of which the key has live rows, in the order of [`Type`].
 fn types(object: &Object, wall_ms: u64) -> Vec<Type> {
-    let visible = object.rows.iter().filter(|(path, row)| object.path_is_visible(path, row, wall_ms));
-    visible.filter_map(|(path, _)| Type::of_path(path)).collect_tree::<BTreeSet<Type>>().into_iter().collect()
+    live_types(object, wall_ms).collect_tree::<BTreeSet<Type>>().into_iter().collect()
 }
 
-/// Returns the first of the key's live types. Sorted sets, HyperLogLogs and lists count as hashes.
-pub fn kind(object: &Object, wall_ms: u64) -> Option<Kind> {
-    kinds(object, wall_ms).first().copied()
-}
-
-/// Returns every data type of which the key has live rows, in the order of [`Kind`].
-pub fn kinds(object: &Object, wall_ms: u64) -> Vec<Kind> {
-    let mut kinds: Vec<Kind> = types(object, wall_ms).into_iter().map(Type::kind).collect();
-    kinds.sort_by_key(|kind| *kind as u8);
-    kinds.dedup();
-    kinds
+/// Returns the first of the key's live types.
+pub fn kind(object: &Object, wall_ms: u64) -> Option<Type> {
+    live_types(object, wall_ms).min()
 }
 
 /// Returns true if the operation deletes an existing key, or ends the deletion of a large one.

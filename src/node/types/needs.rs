@@ -3,7 +3,7 @@
 use crate::data::consistency::Level;
 use crate::data::extended::Access;
 use crate::data::object::Object;
-use crate::data::op::{Kind, RequestError};
+use crate::data::op::RequestError;
 use crate::data::path::{Component, Path};
 use crate::data::types::{FIELD_COMPONENTS, Type};
 
@@ -208,23 +208,23 @@ impl Needs {
 impl OwnRows {
     /// Returns the kinds of these rows; `None` means all kinds.
     pub fn components(self) -> Option<&'static [Component]> {
-        let kind = match self {
+        let own = match self {
             OwnRows::All => return None,
-            OwnRows::Of(own) => own.kind(),
-            OwnRows::Fields => Kind::Hash,
+            OwnRows::Of(own) => own,
+            OwnRows::Fields => Type::Hash,
         };
-        Some(match kind {
-            Kind::String => &[Component::Register, Component::Counter, Component::Retry],
-            Kind::Set => &[Component::Member],
-            Kind::Hash => FIELD_COMPONENTS,
-            Kind::Siblings => &[Component::Sibling],
-            Kind::Flag => &[Component::Flag],
+        Some(match own {
+            Type::String => &[Component::Register, Component::Counter, Component::Retry],
+            Type::Set => &[Component::Member],
+            Type::Hash | Type::SortedSet | Type::HyperLogLog | Type::List | Type::Stream => FIELD_COMPONENTS,
+            Type::Siblings => &[Component::Sibling],
+            Type::Flag => &[Component::Flag],
         })
     }
 
     /// Returns true if other data types use the same kinds of rows, so that only a row's name shows its type.
     pub fn shares_fields(self) -> bool {
-        matches!(self, OwnRows::Of(own) if own.kind() == Kind::Hash)
+        matches!(self, OwnRows::Of(own) if own.is_stored_in_fields())
     }
 
     /// Returns true if a command of several steps can decline although it finds such rows, as `COPY` and `SMOVE` do.

@@ -51,7 +51,7 @@ pub(crate) fn check(
 ) -> Result<(), String> {
     let (run, consistency) = (&world.plan, call.request.consistency);
     let is_stable = |at_us: u64| at_us + NOTICE_US < admitted_us || at_us > world.now_us;
-    let is_checked = matches!(error, RequestError::Unavailable { .. } | RequestError::Timeout { .. })
+    let is_checked = (error.lacks_replicas() || error.is_unanswered())
         && !consistency.owners_only
         && consistency.durable.is_none()
         && call.request.timeout_us >= DEFAULT_TIMEOUT_US
@@ -79,15 +79,14 @@ pub(crate) fn check(
     let is_owner = |node: usize| view.is_owner(partition, world.nodes[node].id);
     let misses_owner = (0..world.nodes.len()).any(|node| is_owner(node) && !reachable.contains(&node));
     let misses_coordinator = world.ghost.minted(call.op_id()).any(|(_, node)| !world.is_reachable(at, node));
-    if world.exempts(Exemption::FirstReplyMissing, call, misses_coordinator && *error == RequestError::reply_lost()) {
+    if world.exempts(Exemption::FirstReplyMissing, call, misses_coordinator && *error == RequestError::ReplyLost) {
         return Ok(());
     }
     // A fallback node has no log: after the handoff, it keeps only the ID of a write that it coordinated.
     let reaches_coordinator = world.ghost.minted(call.op_id()).any(|(_, node)| reachable.contains(&node));
     let reaches_owner = reachable.iter().any(|node| is_owner(*node));
     let may_lack_log = run.log_entries_max != u64::MAX || reaches_coordinator && !reaches_owner;
-    let lacks_first_attempt =
-        *error == RequestError::reply_lost() || *error == RequestError::removals_lost() && may_lack_log;
+    let lacks_first_attempt = *error == RequestError::ReplyLost || *error == RequestError::RemovalsLost && may_lack_log;
     if world.exempts(Exemption::FirstReplyMissing, call, misses_owner && lacks_first_attempt) {
         return Ok(());
     }
@@ -96,7 +95,7 @@ pub(crate) fn check(
     let is_irreversible = call.request.rerun() == Rerun::Irreversible;
     // The random options of a first attempt can also form the report of an unanswered one.
     let is_retry = call.maybe || call.request.clone().take_unknown_attempt();
-    let has_failed_forward = is_forwarded && is_split && matches!(error, RequestError::Timeout { .. });
+    let has_failed_forward = is_forwarded && is_split && error.is_unanswered();
     if world.exempts(Exemption::FirstReplyMissing, call, is_irreversible && (is_retry || has_failed_forward)) {
         return Ok(());
     }

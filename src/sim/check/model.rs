@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::stream_model::Stream;
 use crate::data::collect::CollectTree;
 use crate::data::decimal::Decimal;
-use crate::data::failure::{Failure, Invalid};
+use crate::data::failure::Invalid;
 use crate::data::list::{End, ListOp, positions_reply};
 use crate::data::op::{Condition, Op, Reply, RequestError, SetExpiry};
 use crate::data::types::Type;
@@ -60,7 +60,7 @@ impl Model {
             return Err(RequestError::WrongType);
         }
         let reply = match (on_list, on_stream, on_group) {
-            (Some(op), ..) => apply_to_list(&mut self.elements, op).map_err(Failure::Invalid)?,
+            (Some(op), ..) => apply_to_list(&mut self.elements, op)?,
             (_, Some(op), _) => self.stream.apply(op, time_ms)?,
             (.., Some(action)) => stream_reply(&self.stream.apply_to_group(action)),
             _ => self.apply(op, if_equal),
@@ -74,8 +74,8 @@ impl Model {
         match op {
             Op::Exists => Reply::Bool(exists),
             // Only the final reads of a list or a stream ask for the type.
-            Op::Kind if self.stream.exists => Type::reply(vec![Type::Stream], true),
-            Op::Kind => Type::reply(Vec::from_iter(exists.then_some(Type::List)), true),
+            Op::Kind if self.stream.exists => Reply::Kind(Some(Type::Stream)),
+            Op::Kind => Reply::Kind(exists.then_some(Type::List)),
             Op::Delete => Reply::Bool(std::mem::take(self).exists()),
             Op::Deadline => Reply::Deadline(exists.then_some(self.expiry_ms)),
             Op::SetDeadline { at_ms, .. } => {

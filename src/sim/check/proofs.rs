@@ -48,7 +48,7 @@ impl Sent<'_> {
             return fail("progress", "reaches a majority, but does not answer in time");
         }
         if self.level.is_serial
-            && self.response.result == Err(RequestError::reply_lost())
+            && self.response.result == Err(RequestError::ReplyLost)
             && !self.meets_wrong_clock(world)
             && !self.may_be_resent(world)
         {

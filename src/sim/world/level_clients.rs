@@ -269,8 +269,9 @@ impl World {
         {
             client.read.insert(call.request.key.clone(), reply.clone());
         }
+        let refusal = response.result.as_ref().err().and_then(RequestError::terms);
         let outcome = match proof {
-            Proof { error: Some(TermsError::Behind(_) | TermsError::BadSession(_)), .. } => "sim_sessions_refused",
+            _ if matches!(refusal, Some(TermsError::Behind(_) | TermsError::BadSession(_))) => "sim_sessions_refused",
             _ if answer.is_none() => "sim_level_attempts_failed",
             Proof { position: Some(_), .. } => "sim_serial_answers",
             Proof { age_ms: Some(1..), .. } => "sim_aged_answers",
@@ -281,7 +282,7 @@ impl World {
             client.token = token;
         }
         // A session whose write was lost with its only disk stays behind, so its client eventually starts another.
-        if proof.error.is_some() && self.levels.load.chance(50_000) {
+        if refusal.is_some() && self.levels.load.chance(50_000) {
             (client.token, client.session) = (SessionToken::default(), client.session + 1);
         }
         self.levels.calls.entry(number).and_modify(|call| call.answer = answer);

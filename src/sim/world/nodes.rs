@@ -157,10 +157,7 @@ impl World {
                 self.arrived.insert(call.ticket);
                 if self.nodes[to].control.as_ref().is_some_and(|control| !control.knows_record()) {
                     let mut out = Effects::default();
-                    out.refuse(
-                        call.ticket,
-                        RequestError::Overloaded("the node does not know the cluster record yet".into()),
-                    );
+                    out.refuse(call.ticket, RequestError::overloaded("the node does not know the cluster record yet"));
                     return self.flush((to, 0), out);
                 }
                 self.base.partition_of(&call.request.key.bytes)

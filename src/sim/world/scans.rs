@@ -95,7 +95,7 @@ impl World {
             self.scans.of_frontends.insert(ticket, None);
             self.trace.line(|| format!("{:>10} frontend {at} asks for page {ticket:x}: {scan:?}", self.now_us));
             let Some(lane) = self.nodes[at].lane_of(scan.partition).filter(|_| knows_record) else {
-                self.take_page(at, ticket, Err(RequestError::Overloaded("the node is starting".into())));
+                self.take_page(at, ticket, Err(RequestError::overloaded("the node is starting")));
                 continue;
             };
             self.excuse_if_stale(at, scan.partition);

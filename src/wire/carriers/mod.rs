@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | `op` | an operation on a sorted set, a HyperLogLog, a list or a stream; the end of a paged delete; a count | `Op::SiblingsPut` with a reserved context |
 //! | `unit` | a step of a transaction or script | the same |
-//! | `reply` | the exact type of a key; a stream's reply with several parts | `Reply::Siblings` with a reserved context |
+//! | `reply` | a stream's reply with several parts | `Reply::Siblings` with a reserved context |
 //! | `scope` | a range of a sorted set, and its summary | a reserved name in `Scope::Fields`, and a sibling row |
 //! | `stretch` | a part of a list or a stream, and its outline | the same |
 //! | `expired` | the expiry rows by which those two reads skip entries | further TTL generations in their lists |
@@ -19,15 +19,12 @@
 //! | `attempt` | an earlier attempt with an unknown outcome | `Request::alike` together with `Request::mixes` |
 //! | `first_reply` | the reply to a write, for its retries | a delta's anchor, a log entry's row, or further operation IDs |
 //! | `resets` | the increments that an owner has reset | further incarnations in `PlacementReport::seen` |
-//! | `scan` | the namespace of a key scan; `SCAN TYPE zset` | the top bytes of the limit; the top bit of the count |
+//! | `scan` | the namespace of a key scan | the top bytes of the limit |
 //! | `scan` | a result of the change feed | the only key of a `ScanPage` |
 //! | `probe` | a probe of a peer's health | `Body::AskTallied` without operation IDs |
-//! | `error` | a denial, a feature that is not finalized, or invalid input | the text of `RequestError::BadConsistency` |
-//! | `signal` | a reason to repeat a request, or to send it to another node | the text of `RequestError::Overloaded` or `Timeout` |
 
 pub(crate) mod abridged;
 mod attempt;
-mod error;
 pub(crate) mod expired;
 pub(crate) mod first_reply;
 pub(crate) mod group;
@@ -39,7 +36,6 @@ pub(crate) mod reply;
 mod resets;
 pub(crate) mod scan;
 pub(crate) mod scope;
-pub(crate) mod signal;
 pub(crate) mod step_role;
 pub(crate) mod stretch;
 mod unit;

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 
 use super::step_role::StepRole;
 use crate::data::extended::{Access, Extended, Tag};
-use crate::data::failure::{Failure, Invalid};
+use crate::data::failure::Invalid;
 use crate::data::flush::FlushOp;
 use crate::data::hyperloglog::SketchOp;
 use crate::data::list::ListOp;
@@ -112,7 +112,7 @@ impl Decoded {
     pub fn check(&self) -> Result<(), RequestError> {
         match self.0.as_deref() {
             Some(Carried::InRole(_, _, decoded)) => decoded.check(),
-            Some(Carried::Malformed(_)) => Err(Failure::Invalid(Invalid::Malformed).into()),
+            Some(Carried::Malformed(_)) => Err(Invalid::Malformed.into()),
             _ => Ok(()),
         }
     }

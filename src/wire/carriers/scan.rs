@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use crate::data::flush::Cutoff;
 use crate::data::id::Namespace;
-use crate::data::op::{Key, Kind, RequestError, ScanPage, ScanRequest};
+use crate::data::op::{Key, RequestError, ScanPage, ScanRequest};
 use crate::data::types::Type;
 use crate::wire::codec;
 
@@ -19,8 +19,6 @@ const SELECTS: u8 = 0xdb;
 const EVERY: u8 = 0xff;
 /// The most keys in one page of a key scan.
 const PAGE_KEYS_MAX: u32 = 10_000;
-/// The bits in the count of a Redis `SCAN` that restrict the scan to a type which has no `Kind`.
-const TYPE_BITS: [(Type, u32); 3] = [(Type::SortedSet, 1 << 31), (Type::List, 1 << 30), (Type::Stream, 1 << 29)];
 
 /// The size at which a short page may examine as much of the store as a full one.
 pub(crate) const FULL_PAGE_KEYS: u32 = 1_000;
@@ -39,7 +37,7 @@ pub(crate) enum ScanMode {
 
 /// Returns an owner's reply to [`ScanMode::Cutoff`]: a page whose only key is the encoded cutoff.
 pub(crate) fn cutoff_page(cutoff: &Cutoff) -> ScanPage {
-    ScanPage { keys: vec![(Key::new(codec::encode_v6(cutoff)), Kind::String)], next: None }
+    ScanPage { keys: vec![(Key::new(codec::encode_v6(cutoff)), Type::String)], next: None }
 }
 
 /// Joins the cutoffs in a page that has the key of each owner's [`cutoff_page`].
@@ -54,7 +52,7 @@ pub(crate) fn cutoff_in(page: &ScanPage) -> Result<Cutoff, RequestError> {
 
 /// Returns a page whose only key is an encoded result of the change feed.
 pub(crate) fn feed_page(result: &impl Serialize) -> ScanPage {
-    ScanPage { keys: vec![(Key::new(codec::encode_v7(result)), Kind::String)], next: None }
+    ScanPage { keys: vec![(Key::new(codec::encode_v7(result)), Type::String)], next: None }
 }
 
 /// Returns the result in a [`feed_page`].
@@ -62,16 +60,6 @@ pub(crate) fn feed_result<T: DeserializeOwned>(page: &ScanPage) -> Result<T, Req
     let bytes = page.keys.first().map(|(key, _)| &key.bytes[..]).unwrap_or_default();
     codec::decode_v7(bytes, codec::MESSAGE_BYTES_MAX)
         .map_err(|error| RequestError::Protocol(format!("expected a page of the change feed: {error}")))
-}
-
-/// Packs the page size `keys` of a Redis `SCAN` and its filter (`TYPE zset`, `list` or `stream`) into one number.
-pub(crate) fn pack_count(keys: u32, only: Option<Type>) -> u32 {
-    TYPE_BITS.into_iter().find(|(of, _)| Some(*of) == only).map_or(keys, |(_, bit)| keys | bit)
-}
-
-/// Returns the two arguments from which [`pack_count`] made `count`.
-pub(crate) fn unpack_count(count: u32) -> (u32, Option<Type>) {
-    TYPE_BITS.into_iter().find(|(_, bit)| count & bit != 0).map_or((count, None), |(of, bit)| (count & !bit, Some(of)))
 }
 
 impl ScanRequest {

@@ -122,7 +122,7 @@ async fn read(call: &Call, plan: ValidAction, number: usize, result_memory: &Ato
     let wait = Duration::from_micros(call.time_left_us()?);
     let _slot = tokio::time::timeout(wait, call.api.batch_reads.acquire())
         .await
-        .map_err(|_| RequestError::Overloaded("too many reads of batches are in flight".into()))?;
+        .map_err(|_| RequestError::overloaded("too many reads of batches are in flight"))?;
     if result_memory.load(Relaxed) >= RESULT_MEMORY_MAX {
         return Err(too_large());
     }

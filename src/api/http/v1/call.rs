@@ -82,7 +82,6 @@ impl Call {
         let default = if matches!(route.handler, Handler::Keys) { Consistency::ONE } else { api.config.consistency };
         let own = query.choices()?;
         let consistency = own.consistency(default);
-        let own = if route.handler.is_data_request() { own } else { Choices::exactly(consistency) };
         let terms = CallTerms::parse(route, &query, &head.headers)?;
         let block_ms = query.number(&query::BLOCK).map_or(0, u64::from);
         let timeout_ms = query::TIMEOUT_MAX_MS.min(query.timeout_ms(api.config.timeout_ms)? + block_ms);
@@ -177,9 +176,7 @@ impl Call {
     ) -> Result<(Reply, Receipt), Problem> {
         let node = &self.api.node;
         let key = self.key_named(key)?;
-        // A listing reads the types of its keys as a part of its scan.
-        let caller = self.caller()?;
-        let caller = if self.route.handler.is_data_request() { &caller.performing(&op) } else { caller };
+        let caller = &self.caller()?.performing(&op);
         submit::authorize(caller, &key, &op, Some(&self.route.name()))?;
         if if_equal.is_some() {
             caller.authorize(Action::ReadWrite(&key.bytes), &self.route.name())?;
@@ -209,7 +206,7 @@ impl Call {
         let receipt = Receipt::new(&response.receipt, &node.view().layout).with_proof(&proof);
         match response.result {
             Ok(reply) => Ok((reply, receipt)),
-            Err(error) => Err(proof.error.map_or_else(|| error.into(), Problem::from).with_receipt(receipt)),
+            Err(error) => Err(Problem::from(error).with_receipt(receipt)),
         }
     }
 

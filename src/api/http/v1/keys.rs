@@ -4,8 +4,6 @@ use std::fmt;
 use std::time::Duration;
 
 use axum::response::Response;
-use bytes::Bytes;
-use futures_util::future::try_join_all;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -14,20 +12,14 @@ use super::call::Call;
 use super::output::memory_bytes;
 use super::problem::Problem;
 use super::query::{self, CURSOR, LIMIT, MATCH, SCAN_READ, TYPE};
-use crate::api::resp::commands::keys::kind_name;
 use crate::api::resp::keys::scanner::{Scanner, WIDE_ROUND};
 use crate::api::resp::protocol::glob::Matcher;
-use crate::data::failure::Failure;
-use crate::data::op::{Key, Kind, Op, RequestError};
+use crate::data::op::{Key, RequestError};
 use crate::data::scan_rounds::OrderedScan;
 use crate::data::types::Type;
 
-/// The most types that one request reads at once.
-const READS_IN_FLIGHT_MAX: usize = 16;
 /// A page ends once its keys take this much memory.
 const PAGE_MEMORY_MAX: usize = 12 << 20;
-/// A scan reports all of these types as hashes, so the listing reads the type of each such key.
-const STORED_AS_HASHES: [Type; 5] = [Type::Hash, Type::List, Type::Stream, Type::SortedSet, Type::HyperLogLog];
 
 /// One page of keys. A page may be empty without being the last.
 #[derive(Serialize, ToSchema)]
@@ -79,7 +71,7 @@ pub(super) async fn respond(call: &Call) -> Result<Response, Problem> {
     let (mut keys, mut memory, mut matcher) = (Vec::new(), 0, Matcher::default());
     let needs_majority = call.query.text(&SCAN_READ).is_some_and(|level| level == "quorum");
     let mut scanner = Scanner::in_namespace(&call.api.node, call.namespace, needs_majority, call.time_left_us()?);
-    scanner.caller = Some(call.caller().map_err(|denial| RequestError::from(Failure::Denied(denial)))?);
+    scanner.caller = Some(call.caller().map_err(RequestError::from)?);
     let mut scan = OrderedScan::new(cursor.partition..partitions, cursor.after, WIDE_ROUND);
     while cursor.partition < partitions && keys.len() < limit as usize && memory < PAGE_MEMORY_MAX {
         if cursor != first && call.time_left_us().unwrap_or(0) < reserve_us {
@@ -97,11 +89,7 @@ pub(super) async fn respond(call: &Call) -> Result<Response, Problem> {
             }
         }
         let Some(page) = scan.take_page() else { break };
-        let found = match listed(call, page, &mut matcher).await {
-            Ok(found) => found,
-            Err(problem) if problem.retryable && cursor != first => break,
-            Err(problem) => return Err(problem),
-        };
+        let found = listed(call, page, &mut matcher)?;
         if !keys.is_empty() && keys.len() + found.len() > limit as usize {
             break;
         }
@@ -115,34 +103,11 @@ pub(super) async fn respond(call: &Call) -> Result<Response, Problem> {
 }
 
 /// Returns the keys of `page` that the request asks for.
-async fn listed(call: &Call, page: Vec<(Key, Kind)>, matcher: &mut Matcher) -> Result<Vec<ListedKey>, Problem> {
+fn listed(call: &Call, page: Vec<(Key, Type)>, matcher: &mut Matcher) -> Result<Vec<ListedKey>, Problem> {
     let wanted = call.query.text(&TYPE);
     let is_wanted = |name: &str| wanted.as_ref().is_none_or(|wanted| wanted == name);
     let matching = matcher.filter(call.query.bytes(&MATCH), page, |(key, _)| &key.bytes);
-    let mut matching = matching.map_err(|refusal| Problem::unprocessable(refusal.trim_start_matches("ERR ")))?;
-    if !STORED_AS_HASHES.iter().any(|stored| is_wanted(stored.name())) {
-        matching.retain(|(_, kind)| *kind != Kind::Hash);
-    }
-    let mut found = Vec::new();
-    for chunk in matching.chunks(READS_IN_FLIGHT_MAX) {
-        let mut reads = Vec::new();
-        for (key, kind) in chunk {
-            reads.push(with_type(call, key.bytes.clone(), *kind));
-        }
-        found.extend(try_join_all(reads).await?.into_iter().flatten());
-    }
-    found.retain(|listed| is_wanted(listed.kind));
-    Ok(found)
-}
-
-/// Returns a key with the name of its type, or `None` if it has been deleted since the scan.
-async fn with_type(call: &Call, key: Bytes, kind: Kind) -> Result<Option<ListedKey>, Problem> {
-    let kind = match kind {
-        Kind::Hash => {
-            let (reply, _) = call.execute(key.clone(), Op::Kind, None, 0).await?;
-            Type::of_reply(&reply).unwrap_or_default().first().map(|found| found.name())
-        }
-        other => Some(kind_name(other)),
-    };
-    Ok(kind.map(|kind| ListedKey { key: Blob(key), kind }))
+    let matching = matching.map_err(|refusal| Problem::unprocessable(refusal.trim_start_matches("ERR ")))?;
+    let listed = matching.into_iter().map(|(key, kind)| ListedKey { key: Blob(key.bytes), kind: kind.name() });
+    Ok(listed.filter(|listed| is_wanted(listed.kind)).collect())
 }

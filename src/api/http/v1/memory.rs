@@ -73,7 +73,7 @@ impl Charge {
 }
 
 fn exhausted() -> RequestError {
-    RequestError::Overloaded("the memory for HTTP requests is exhausted (setting memory)".into())
+    RequestError::overloaded("the memory for HTTP requests is exhausted (setting memory)")
 }
 
 impl Drop for Charge {

@@ -130,7 +130,7 @@ async fn answer(api: Arc<Api>, route: &'static Route, request: Request) -> Respo
     let (head, body) = request.into_parts();
     if !Connection::of(&head).take_api_slot(&api.connections) {
         let cause = format!("{CONNECTIONS_MAX} connections are using the HTTP API of this node");
-        let mut response = refuse(Problem::from(RequestError::Overloaded(cause)));
+        let mut response = refuse(Problem::from(RequestError::overloaded(cause)));
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         return response;
     }

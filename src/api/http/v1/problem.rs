@@ -8,7 +8,6 @@ use utoipa::ToSchema;
 
 use super::receipt::Receipt;
 use crate::api::http::response;
-use crate::data::failure::Failure;
 use crate::data::op::{self, RequestError};
 use crate::data::terms::TermsError;
 use crate::host::handle::Handle;
@@ -109,10 +108,10 @@ impl Problem {
 
 impl From<RequestError> for Problem {
     fn from(error: RequestError) -> Self {
-        if let Failure::Denied(denial) = Failure::of(&error) {
-            return denial.into();
+        if let RequestError::Denied(reason) = error {
+            return Self::forbidden("NOPERM", reason);
         }
-        let mut problem = Self::new(status_of(&error), error.word(), error.to_string());
+        let mut problem = Self::new(status_of(&error), error.exact_word(), error.to_string());
         problem.retryable = error.retryable();
         // No replica remembers whether an earlier attempt with an expired operation ID was applied.
         if error.outcome() == op::Outcome::Unknown || matches!(error, RequestError::OpIdExpired { .. }) {
@@ -124,14 +123,7 @@ impl From<RequestError> for Problem {
 
 impl From<TermsError> for Problem {
     fn from(error: TermsError) -> Self {
-        let detail = error.to_string();
-        match error {
-            TermsError::Behind(_) => {
-                Self { retryable: true, ..Self::new(StatusCode::SERVICE_UNAVAILABLE, "BEHIND", detail) }
-            }
-            TermsError::BadSession(_) => Self::new(StatusCode::UNPROCESSABLE_ENTITY, "BADSESSION", detail),
-            TermsError::Conflict(_) | TermsError::NotFinalized => Self::unprocessable(detail),
-        }
+        RequestError::from(error).into()
     }
 }
 
@@ -146,17 +138,25 @@ fn status_of(error: &RequestError) -> StatusCode {
         | E::Overflow
         | E::TooManySiblings { .. } => StatusCode::CONFLICT,
         E::KeyTooLarge { .. } | E::ValueTooLarge { .. } | E::CollectionTooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
-        E::BadContext | E::BadConsistency(_) | E::OpIdExpired { .. } | E::FaultRefused(_) => {
-            StatusCode::UNPROCESSABLE_ENTITY
-        }
+        E::BadContext
+        | E::BadConsistency(_)
+        | E::BadSession(_)
+        | E::Conflict(_)
+        | E::Invalid(_)
+        | E::OpIdExpired { .. }
+        | E::FaultRefused(_) => StatusCode::UNPROCESSABLE_ENTITY,
+        E::Denied(_) => StatusCode::FORBIDDEN,
         E::Unavailable { .. }
+        | E::Behind(_)
         | E::Overloaded(_)
         | E::StoreFailed { .. }
         | E::ClockAhead { .. }
         | E::Disconnected { .. }
         | E::Stopping { .. }
         | E::OutOfService { .. } => StatusCode::SERVICE_UNAVAILABLE,
-        E::Timeout { .. } => StatusCode::GATEWAY_TIMEOUT,
+        E::Timeout { .. } | E::ReplyLost | E::RemovalsLost | E::ChangesLost | E::AttemptUnknown => {
+            StatusCode::GATEWAY_TIMEOUT
+        }
         E::Protocol(_) => StatusCode::INTERNAL_SERVER_ERROR,
     }
 }
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn overload_asks_the_client_to_retry_later() {
-        let response = Problem::from(RequestError::Overloaded("full".into())).into_response();
+        let response = Problem::from(RequestError::overloaded("full")).into_response();
         assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(response.headers()[RETRY_AFTER], "1");
         assert_eq!(response.headers()["content-type"], MEDIA_TYPE);

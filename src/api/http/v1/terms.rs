@@ -34,8 +34,7 @@ impl CallTerms {
             Some(value) => Some(String::from_utf8_lossy(value.as_bytes()).parse::<SessionToken>()?),
         };
         Ok(Self {
-            // A listing reads the types of its keys, and must not need a majority for that.
-            serial: if is_data_request { query.text(&SERIAL).map(|text| text == "yes") } else { Some(false) },
+            serial: query.text(&SERIAL).map(|text| text == "yes"),
             max_age_ms: query.text(&MAX_AGE).map(|text| query::duration_ms(MAX_AGE.name, &text)).transpose()?,
             session: session.map(Mutex::new),
         })

@@ -141,12 +141,12 @@ impl Waiter {
                 .collect();
             let responses = join_all(reads).await;
             let has_failed = responses.iter().any(|response| response.result.is_err());
-            let mut findings = std::mem::take(&mut *lock(&self.sender.findings));
+            let findings = std::mem::take(&mut *lock(&self.sender.findings));
             self.position = findings.evidence.position.filter(|_| keys.len() == 1);
             self.age_ms = self.age_ms.max(findings.evidence.age_ms);
             for ((at, _), Response { result, receipt }) in chunk.iter().zip(responses) {
                 keep_weaker(&mut weakest, receipt);
-                results.push((*at, result.map_err(|error| findings.explain(error.into()))));
+                results.push((*at, result.map_err(ErrorReply::from)));
             }
             if budget.is_spent() || has_failed && self.is_overdue() {
                 break;

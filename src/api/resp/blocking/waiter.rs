@@ -307,9 +307,9 @@ impl Waiter {
 
     /// Keeps the receipt and the position of the latest request, and returns its result.
     fn record(&mut self, Response { result, receipt }: Response) -> Result<Reply, ErrorReply> {
-        let mut findings = std::mem::take(&mut *lock(&self.sender.findings));
+        let findings = std::mem::take(&mut *lock(&self.sender.findings));
         (self.receipt, self.position) = (Some((receipt, 1)), findings.evidence.position);
-        result.map_err(|error| findings.explain(error.into()))
+        result.map_err(ErrorReply::from)
     }
 
     async fn probe(&mut self, pop: Pop, key: &Key) -> Result<Reply, ErrorReply> {

@@ -2,9 +2,9 @@
 
 use super::prelude::*;
 use crate::api::resp::flags::TIMED;
-use crate::api::resp::keys::scan_types::in_redis;
+use crate::api::resp::keys::key_scan::in_redis;
 use crate::api::resp::retry;
-use crate::data::op::{DeadlineCondition, Key, Kind, Op, Reply};
+use crate::data::op::{DeadlineCondition, Key, Op, Reply};
 use crate::data::types::Type;
 
 pub const COMMANDS: &[Command] = &[
@@ -24,11 +24,6 @@ pub const COMMANDS: &[Command] = &[
     keyed("pexpiretime", 2, READ | FAST, "generic", "When a key expires, in milliseconds", ttl),
     Command { keys: (2, 2, 1), ..plain("object", -2, READ, "generic", "Inspect a key's encoding", object) },
 ];
-
-/// Returns the type name that `TYPE` reports and `SCAN TYPE` accepts.
-pub fn kind_name(kind: Kind) -> &'static str {
-    Type::from(kind).name()
-}
 
 fn total(replies: Vec<Reply>) -> Frame {
     Frame::Integer(replies.iter().filter(|reply| matches!(reply, Reply::Bool(true))).count() as i64)

@@ -6,13 +6,11 @@
 
 use bytes::Bytes;
 
-use super::keys::kind_name;
 use super::prelude::*;
+use crate::api::resp::keys::key_scan::in_redis;
 use crate::api::resp::plan::{Goal, KeyScan};
 use crate::api::resp::protocol::glob::Matcher;
-use crate::data::op::Kind;
 use crate::data::types::Type;
-use crate::wire::carriers::scan::pack_count;
 
 /// The maximum `COUNT` of `SCAN`, `SSCAN` and `HSCAN`. A larger one is reduced to this value.
 const COUNT_MAX: i64 = 10_000;
@@ -29,9 +27,7 @@ pub struct ScanOptions {
     pub cursor: u64,
     pub count: u32,
     pub pattern: Option<Bytes>,
-    kind: Option<Kind>,
-    /// The wanted type, if `kind` cannot express it.
-    exact_type: Option<Type>,
+    kind: Option<Type>,
     pub without_values: bool,
 }
 
@@ -40,7 +36,7 @@ impl ScanOptions {
     pub fn parse(call: &Call<'_>, at: usize) -> Result<Self, Refusal> {
         let cursor = std::str::from_utf8(&call.arguments[at]).ok().and_then(|text| text.parse().ok());
         let cursor = cursor.ok_or("ERR invalid cursor")?;
-        let mut parsed = Self { cursor, count: 10, pattern: None, kind: None, exact_type: None, without_values: false };
+        let mut parsed = Self { cursor, count: 10, pattern: None, kind: None, without_values: false };
         let mut options = call.arguments[at + 1..].iter();
         while let Some(option) = options.next() {
             let option = word(option);
@@ -56,11 +52,9 @@ impl ScanOptions {
                 },
                 "MATCH" => parsed.pattern = (value.as_ref() != b"*").then(|| value.clone()),
                 "TYPE" if call.name == "scan" => {
-                    let kinds = [Kind::String, Kind::Set, Kind::Hash, Kind::Siblings, Kind::Flag];
-                    parsed.kind = kinds.into_iter().find(|kind| is(value, kind_name(*kind)));
-                    parsed.exact_type =
-                        [Type::SortedSet, Type::List, Type::Stream].into_iter().find(|exact| is(value, exact.name()));
-                    if parsed.kind.is_none() && parsed.exact_type.is_none() {
+                    let mut kinds = Type::CODES.into_iter().map(|(kind, _)| in_redis(kind));
+                    parsed.kind = kinds.find(|kind| is(value, kind.name()));
+                    if parsed.kind.is_none() {
                         return Err(format!("ERR unknown type name '{}'", String::from_utf8_lossy(value)).into());
                     }
                 }
@@ -85,14 +79,13 @@ pub fn page<T>(
     }
 }
 
-fn key_scan(goal: Goal, pattern: Option<Bytes>, kind: Option<Kind>) -> Plan {
+fn key_scan(goal: Goal, pattern: Option<Bytes>, kind: Option<Type>) -> Plan {
     Plan::Walk(Box::new(KeyScan { goal, pattern, kind }))
 }
 
 fn scan(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let parsed = ScanOptions::parse(call, 1)?;
-    let count = pack_count(parsed.count, parsed.exact_type);
-    Ok(key_scan(Goal::Page { cursor: parsed.cursor, count }, parsed.pattern, parsed.kind))
+    Ok(key_scan(Goal::Page { cursor: parsed.cursor, count: parsed.count }, parsed.pattern, parsed.kind))
 }
 
 fn keys(call: &mut Call<'_>) -> Result<Plan, Refusal> {

@@ -11,7 +11,7 @@ use super::prelude::*;
 use super::sorted_sets::{Listing, range_selection};
 use super::steps::{Batches, check_no_op_id, steps};
 use crate::api::resp::plan::Part;
-use crate::data::failure::{Failure, Invalid};
+use crate::data::failure::Invalid;
 use crate::data::op::{DeadlineCondition, Key, Op, Reply, RequestError};
 use crate::data::sorted::{self, MEMBER_BYTES_MAX, Position, Scored, SortedOp};
 use crate::wire::message::PAGE_PLACES;
@@ -288,7 +288,7 @@ impl Destination {
         };
         if longest > MEMBER_BYTES_MAX {
             let invalid = Invalid::MemberTooLarge { size: longest as u64, limit: MEMBER_BYTES_MAX as u64 };
-            return Plan::Now(error::frame(&Failure::Invalid(invalid).into()));
+            return Plan::Now(error::frame(&invalid.into()));
         }
         read(vec![Input::new(&self.key, OtherType::ReadAsEmpty)], Vec::new(), move |mut inputs| {
             let Input { key, members: held, .. } = inputs.remove(0);

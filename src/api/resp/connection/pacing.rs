@@ -49,7 +49,7 @@ impl Pacing {
     /// commands, or `None` if the command may run.
     pub(super) fn shed_error(&self) -> Option<RequestError> {
         let cause = "commands arrive faster than the node can execute them; this one was not executed";
-        self.is_shedding.then(|| RequestError::Overloaded(cause.into()))
+        self.is_shedding.then(|| RequestError::overloaded(cause))
     }
 
     /// Records that no complete command is left in the input buffer.

@@ -21,7 +21,6 @@ use crate::api::resp::limits::budget::Budget;
 use crate::api::resp::plan::{RequestOptions, Scope};
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{Answer, ErrorReply};
-use crate::data::failure::Failure;
 use crate::data::id::{Namespace, Partition};
 use crate::data::op::{Key, Op, Outcome, Reply, RequestError};
 use crate::host::member::Member;
@@ -144,7 +143,7 @@ impl<B: Backend> Flush<B> {
     async fn submit(&self, key: &Key) -> Result<Reply, RequestError> {
         // The user's rights may have changed since the flush began.
         if let Some(caller) = self.budget.caller() {
-            submit::authorize(caller, key, &Op::Delete, None).map_err(Failure::Denied)?;
+            submit::authorize(caller, key, &Op::Delete, None)?;
         }
         let removal = request(&self.backend, key.clone(), Op::Delete, &self.terms, 0);
         paged_read::submit(&self.backend, removal, &self.budget).await.result

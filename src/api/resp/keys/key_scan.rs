@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use crate::api::backend::Backend;
-use crate::api::resp::keys::scan_types::TypeFilter;
 use crate::api::resp::keys::scanner::{Scanner, WIDE_ROUND};
 use crate::api::resp::limits::budget::{self, Budget};
 use crate::api::resp::plan::{Goal, KeyScan, RequestOptions};
@@ -12,10 +11,10 @@ use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::glob::Matcher;
 use crate::api::resp::protocol::outcome::Answer;
 use crate::data::id::mix64;
-use crate::data::op::{Key, Kind, ScanPage};
+use crate::data::op::{Key, ScanPage};
 use crate::data::path::key_hash;
 use crate::data::scan_rounds::{NARROW_ROUND, round_width};
-use crate::wire::carriers::scan::unpack_count;
+use crate::data::types::Type;
 
 /// A `SCAN` call starts no further round after this many partitions, so that it returns promptly even if it finds no keys.
 const PARTITIONS_PER_PAGE: usize = 256;
@@ -35,10 +34,7 @@ pub(in crate::api::resp) async fn run<B: Backend>(
     let mut scanner = Scanner::new(backend, scope, terms);
     scanner.caller = budget.caller();
     match key_scan.goal {
-        Goal::Page { cursor, count } => {
-            let types = TypeFilter::new(backend, key_scan, terms, budget);
-            page(&scanner, key_scan, &types, cursor, unpack_count(count).0).await
-        }
+        Goal::Page { cursor, count } => page(&scanner, key_scan, cursor, count).await,
         Goal::Any { seed } => any(&scanner, seed).await,
         Goal::All | Goal::Count => scan_everything(&scanner, key_scan, budget).await,
     }
@@ -58,13 +54,7 @@ fn resume(cursor: u64) -> (u64, Option<u64>) {
 
 /// Implements `SCAN`. A cursor stores only the high bits of a hash, so it cannot point between keys that share those
 /// bits. A page that ends within a partition leaves its last such group to the next page, so no key is returned twice.
-async fn page<B: Backend>(
-    scanner: &Scanner<'_, B>,
-    key_scan: &KeyScan,
-    types: &TypeFilter<'_, B>,
-    cursor: u64,
-    count: u32,
-) -> Answer {
+async fn page<B: Backend>(scanner: &Scanner<'_, B>, key_scan: &KeyScan, cursor: u64, count: u32) -> Answer {
     let partitions = scanner.partitions;
     let (start, mut after) = resume(cursor);
     let mut partition = u16::try_from(start).unwrap_or(u16::MAX);
@@ -107,7 +97,7 @@ async fn page<B: Backend>(
         }
         width = next_width(visited, seen, count as usize).min(WIDE_ROUND.into()) as u16;
     }
-    Ok(Frame::Array(vec![Frame::text(next.to_string()), Frame::Array(Frame::bulks(types.select(found).await?))]))
+    Ok(Frame::Array(vec![Frame::text(next.to_string()), Frame::Array(Frame::bulks(found))]))
 }
 
 /// Returns the number of further partitions that probably fill a page of `wanted` keys, if `visited` partitions had `seen` keys.
@@ -115,9 +105,16 @@ fn next_width(visited: usize, seen: usize, wanted: usize) -> usize {
     round_width(visited, seen, wanted - seen)
 }
 
-/// Returns the keys that match the scan's pattern.
-fn matching(key_scan: &KeyScan, keys: Vec<(Key, Kind)>, matcher: &mut Matcher) -> Result<Vec<(Key, Kind)>, Refusal> {
-    matcher.filter(key_scan.pattern.as_ref(), keys, |(key, _)| &key.bytes)
+/// Returns the type that Redis would report for a key of type `exact`. Redis stores a HyperLogLog in a string.
+pub(in crate::api::resp) fn in_redis(exact: Type) -> Type {
+    if exact == Type::HyperLogLog { Type::String } else { exact }
+}
+
+/// Returns the names of the keys that match the scan's pattern and type.
+fn matching(key_scan: &KeyScan, keys: Vec<(Key, Type)>, matcher: &mut Matcher) -> Result<Vec<Bytes>, Refusal> {
+    let keys = matcher.filter(key_scan.pattern.as_ref(), keys, |(key, _)| &key.bytes)?.into_iter();
+    let of_kind = keys.filter(|(_, kind)| key_scan.kind.is_none_or(|wanted| wanted == in_redis(*kind)));
+    Ok(of_kind.map(|(key, _)| key.bytes).collect())
 }
 
 /// Implements `KEYS` and `DBSIZE` by scanning every key of every partition.
@@ -126,13 +123,11 @@ async fn scan_everything<B: Backend>(scanner: &Scanner<'_, B>, key_scan: &KeySca
     while let Some(round) = sweep.next_round() {
         let pages = scanner.round(&round).await?;
         sweep.advance(&round, &pages);
-        let keys: Vec<(Key, Kind)> = pages.into_iter().flat_map(|page| page.keys).collect();
+        let keys: Vec<(Key, Type)> = pages.into_iter().flat_map(|page| page.keys).collect();
         total += keys.len() as i64;
         if matches!(key_scan.goal, Goal::All) {
             // The matching limit applies per round, because other tasks can run between rounds.
-            let keys = matching(key_scan, keys, &mut Matcher::default())?.into_iter();
-            let of_kind = keys.filter(|(_, kind)| key_scan.kind.is_none_or(|wanted| wanted == *kind));
-            let names: Vec<Bytes> = of_kind.map(|(key, _)| key.bytes).collect();
+            let names = matching(key_scan, keys, &mut Matcher::default())?;
             let fits = budget.take(names.len(), names.iter().map(Bytes::len).sum());
             found.extend(names);
             if let Some(error) = budget.memory_error() {

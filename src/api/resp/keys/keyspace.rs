@@ -176,14 +176,14 @@ async fn time_to_live_ms(node: &Handle, key: Key, terms: &RequestOptions) -> Opt
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::op::Kind;
     use crate::data::path::key_hash;
+    use crate::data::types::Type;
 
     #[test]
     fn a_first_page_estimates_the_size_of_its_partition() {
         let key =
             |number: u32| Key { namespace: Namespace(u16::from(number % 4 == 3)), bytes: number.to_string().into() };
-        let mut keys: Vec<(Key, Kind)> = (0..40_000).map(|number| (key(number), Kind::String)).collect();
+        let mut keys: Vec<(Key, Type)> = (0..40_000).map(|number| (key(number), Type::String)).collect();
         keys.sort_by_key(|(key, _)| key_hash(key));
         keys.truncate(2_000);
         let first = ScanPage { next: keys.last().map(|(key, _)| key_hash(key)), keys };

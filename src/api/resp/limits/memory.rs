@@ -37,7 +37,7 @@ pub(in crate::api::resp) fn limit_for(memory_bytes: u64) -> usize {
 /// Returns the error for a command that failed, without changing any data, because the node's memory budget for client
 /// buffers is exhausted.
 pub(in crate::api::resp) fn exhausted() -> RequestError {
-    RequestError::Overloaded("the node's memory for client buffers is exhausted (setting memory)".into())
+    RequestError::overloaded("the node's memory for client buffers is exhausted (setting memory)")
 }
 
 /// A level of the node's client buffer use at which connections with large buffers are slowed down or refused.

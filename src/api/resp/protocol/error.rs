@@ -54,7 +54,7 @@ pub fn invalid_expire(command: &str) -> Refusal {
 
 /// Formats a request error as the text of an error reply.
 pub fn of(error: &RequestError) -> Refusal {
-    let word = error.word();
+    let word = error.exact_word();
     match error.outcome() {
         _ if error.is_denied() => error.to_string().into(),
         Outcome::NotApplied => format!("{word} {error}").into(),
@@ -70,12 +70,7 @@ impl From<RequestError> for Refusal {
 
 impl From<TermsError> for Refusal {
     fn from(error: TermsError) -> Self {
-        let word = match error {
-            TermsError::Behind(_) => "BEHIND",
-            TermsError::BadSession(_) => "BADSESSION",
-            TermsError::Conflict(_) | TermsError::NotFinalized => "ERR",
-        };
-        format!("{word} {error}").into()
+        of(&error.into())
     }
 }
 
@@ -124,7 +119,7 @@ mod tests {
             RequestError::StoreFailed { node: node(), cause: "no disk".into(), mutation: false },
             RequestError::Disconnected { node: node(), mutation: false },
             RequestError::Stopping { node: node() },
-            RequestError::Overloaded("the disk is nearly full".into()),
+            RequestError::overloaded("the disk is nearly full"),
             RequestError::WrongType,
         ] {
             assert!(!of(&error).contains("may have happened"), "{error}");

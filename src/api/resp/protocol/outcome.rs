@@ -7,6 +7,7 @@ use crate::api::resp::protocol::error::{self, MAY_HAVE_HAPPENED, Refusal};
 use crate::api::resp::protocol::frame::Frame;
 use crate::data::acl::Denial;
 use crate::data::consistency::Receipt;
+use crate::data::failure::Invalid;
 pub(in crate::api::resp) use crate::data::failure::{Applied, Code};
 use crate::data::op::{self, RequestError};
 use crate::data::terms::TermsError;
@@ -65,8 +66,10 @@ impl ErrorReply {
     /// Returns true if the cluster could not run the command, or its outcome is unknown. Such an error ends a transaction or
     /// script.
     pub fn is_cluster_failure(&self) -> bool {
-        let is_own =
-            matches!(self.code, Code::Command | Code::Script | Code::WrongType | Code::Denied | Code::CrossSlot);
+        let is_own = matches!(
+            self.code,
+            Code::Command | Code::Script | Code::WrongType | Code::Denied | Code::CrossSlot | Code::IdReused
+        );
         !is_own || self.applied == Applied::Unknown
     }
 
@@ -141,14 +144,17 @@ impl From<RequestError> for ErrorReply {
         let code = match error {
             RequestError::WrongType => Code::WrongType,
             RequestError::Unavailable { .. } => Code::NoReplicas,
-            RequestError::Timeout { .. } => Code::Timeout,
+            RequestError::Behind(_) => Code::Behind,
+            RequestError::BadSession(_) => Code::BadSession,
             RequestError::Overloaded(_) => Code::Overloaded,
             RequestError::StoreFailed { .. } => Code::StoreFailed,
             RequestError::ClockAhead { .. } => Code::ClockAhead,
             RequestError::Disconnected { .. } => Code::Disconnected,
             RequestError::Stopping { .. } => Code::Stopping,
             RequestError::OutOfService { .. } => Code::OutOfService,
-            _ if error.is_denied() => Code::Denied,
+            RequestError::Denied(_) => Code::Denied,
+            RequestError::Invalid(Invalid::IdReused) => Code::IdReused,
+            _ if error.is_unanswered() => Code::Timeout,
             _ => Code::Command,
         };
         let applied = if error.outcome() == op::Outcome::Unknown { Applied::Unknown } else { Applied::No };
@@ -158,12 +164,7 @@ impl From<RequestError> for ErrorReply {
 
 impl From<TermsError> for ErrorReply {
     fn from(error: TermsError) -> Self {
-        let code = match error {
-            TermsError::Behind(_) => Code::Behind,
-            TermsError::BadSession(_) => Code::BadSession,
-            TermsError::Conflict(_) | TermsError::NotFinalized => Code::Command,
-        };
-        Self::new(code, error)
+        RequestError::from(error).into()
     }
 }
 

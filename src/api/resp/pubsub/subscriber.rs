@@ -134,7 +134,7 @@ impl Subscriber {
             && broker.subscription_bytes.load(Ordering::Relaxed) + new_bytes > node_bytes_max
         {
             let cause = format!("the subscriptions of one node may use {node_bytes_max} bytes (setting memory)");
-            return Err(RequestError::Overloaded(cause).into());
+            return Err(RequestError::overloaded(cause).into());
         }
         broker.subscription_bytes.fetch_add(new_bytes, Ordering::Relaxed);
         for name in names {

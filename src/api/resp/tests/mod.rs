@@ -29,7 +29,8 @@ use crate::api::resp::protocol::frame::Frame;
 use crate::data::consistency::{Ack, Consistency, Receipt};
 use crate::data::extended::Extended;
 use crate::data::id::{NodeId, OpId, Partition};
-use crate::data::op::{Key, KeyLocation, Kind, Op, Reply, Request, RequestError, Response, ScanPage, ScanRequest};
+use crate::data::op::{Key, KeyLocation, Op, Reply, Request, RequestError, Response, ScanPage, ScanRequest};
+use crate::data::types::Type;
 use crate::host::reply::{self, HungUp};
 use crate::host::stall_detector::Absence;
 use crate::ring::layout::{Layout, Member};
@@ -255,9 +256,9 @@ impl Backend for Node {
             return Ok(ScanPage { keys: Vec::new(), next: Some(0) });
         }
         let kind = |held: &Value| match held {
-            Value::Text(_) => Kind::String,
-            Value::Set(_) => Kind::Set,
-            Value::Hash(_) => Kind::Hash,
+            Value::Text(_) => Type::String,
+            Value::Set(_) => Type::Set,
+            Value::Hash(_) => Type::Hash,
         };
         let keys = self.state().keys.iter().map(|(key, held)| (Key::new(key.clone()), kind(held))).collect();
         Ok(ScanPage { keys, next: None })
@@ -715,7 +716,7 @@ async fn storing_replaces_a_destination_of_any_type() {
 }
 
 fn disk_full() -> RequestError {
-    RequestError::Overloaded("the disk is nearly full".into())
+    RequestError::overloaded("the disk is nearly full")
 }
 
 #[tokio::test]

@@ -24,7 +24,6 @@ use crate::api::resp::scripts::Venue;
 use crate::api::resp::session::{Client, Server};
 use crate::api::resp::task::Task;
 use crate::api::resp::{declined, dispatch, namespace, retry};
-use crate::data::failure;
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, KeyLocation, Op, Reply, Response};
 use crate::data::path::key_hash;
@@ -321,7 +320,7 @@ impl Run<'_> {
         if (is_write || !is_first)
             && let Err(denial) = submit::authorize(&self.caller, &key, &op, None)
         {
-            return Some(Err(failure::Failure::Denied(denial).into()));
+            return Some(Err(denial.into()));
         }
         // The driver's lane wakes the waiters on the declared keys.
         let filled =

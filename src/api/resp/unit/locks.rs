@@ -96,17 +96,16 @@ impl Locks {
             Arc::new(Shared { lock_set: Arc::new(Mutex::new(lock_set)), reaching, terms, own, confirmed_slots });
         let (renewing, released) = oneshot::channel();
         runtime::spawn(shared.clone().keep(backend.clone(), released));
-        let route = LockRoute { shared, grows: true, dispensable: Arc::default() };
+        let route = LockRoute { shared, dispensable: Arc::default() };
         Self { route, _renewing: renewing }
     }
 }
 
-/// Addresses each request of a unit to the owner that has granted the lock of its key.
+/// Addresses each request of a unit to the owner that has granted the lock of its key. A request for a further key first
+/// takes that key's lock.
 #[derive(Clone)]
 pub(super) struct LockRoute {
     shared: Arc<Shared>,
-    /// True if a request for a further key first takes that key's lock. Otherwise it runs as an ordinary request.
-    pub grows: bool,
     /// The sorted keys on which the unit continues without the lock if the owner that has granted it fails.
     pub dispensable: Arc<[Key]>,
 }
@@ -198,7 +197,7 @@ impl LockRoute {
         let key = &request.key;
         // A policy makes the request serial, so it goes to its partition's leader.
         let (is_serial, held) = (has_policy(backend, key), || lock(&self.shared.lock_set).action_for(key));
-        if !is_serial && self.grows && held().is_none() {
+        if !is_serial && held().is_none() {
             lock(&self.shared.lock_set).reach(key.clone(), mono_us());
             Box::pin(self.shared.acquire(backend, &HungUp::default())).await?;
         }

@@ -24,7 +24,6 @@ use crate::host::reply::{HungUp, Reply};
 use crate::host::runtime;
 use crate::host::stall_detector::Absence;
 use crate::ring::layout::Layout;
-use crate::wire::carriers::signal::Signal;
 use crate::wire::status::NodeStatus;
 use crate::wire::unit::Envelope;
 
@@ -125,7 +124,7 @@ impl Routed {
     /// Returns true if a pop has failed because an owner that may have run it still does not answer. A repetition would only
     /// keep the client waiting for the same error.
     fn awaits_failed_owner(&self, key: &Key, first: &Response) -> bool {
-        let is_unknown = first.signal() == Some(Signal::AttemptUnknown);
+        let is_unknown = matches!(first.result, Err(RequestError::AttemptUnknown));
         self.sender.backend.member().filter(|_| is_unknown).is_some_and(|node| {
             let view = node.view();
             let mut owners = view.owners(view.partition_of(&key.bytes));

@@ -140,14 +140,9 @@ impl Runner {
     pub(super) async fn plan(&mut self, plan: Plan, terms: RequestOptions, guarantees: Guarantees) -> (Answer, bool) {
         // A serial read is never stale.
         let reports_age = self.is_serial() && guarantees.max_age_ms.is_some();
-        let mut routed = self.routed(guarantees);
-        // A scan asks for the types of the keys that it finds, and needs none of their locks.
-        if let (Route::Locks(locks), Plan::Walk(_)) = (&mut routed.route, &plan) {
-            locks.grows = false;
-        }
+        let routed = self.routed(guarantees);
         let Outcome { answer, receipt, mutation } =
             Box::pin(execute::run(routed, plan, terms, self.command_budget())).await;
-        let answer = self.explain(answer);
         if reports_age && cluster_failure(&answer).is_none() {
             lock(&self.findings).evidence.age_ms = Some(0);
         }
@@ -156,10 +151,6 @@ impl Runner {
             self.keep_receipt(receipt, requests, mutation);
         }
         (answer, mutation)
-    }
-
-    fn explain(&self, answer: Answer) -> Answer {
-        answer.map_err(|error| lock(&self.findings).explain(error))
     }
 
     /// Runs a command under an isolation of its own. A serial command needs a unit only if it takes several requests.
@@ -176,7 +167,7 @@ impl Runner {
                 match Box::pin(execute::submit_unpaged(&routed, (key.clone(), op.clone()), &terms, &budget)).await {
                     Some(Response { result, receipt }) => {
                         self.keep_receipt(receipt, 1, !op.is_read());
-                        return self.explain(shape.answer(result));
+                        return shape.answer(result);
                     }
                     None => Plan::One(key, op, shape),
                 }

@@ -17,7 +17,6 @@ use crate::api::resp::plan::RequestOptions;
 use crate::api::resp::protocol::outcome::{Answer, Code, ErrorReply};
 use crate::data::choices::Choices;
 use crate::data::consistency::{Consistency, Receipt};
-use crate::data::failure::{Failure, Invalid};
 use crate::data::op::{Key, Op, Outcome, Reply, Request, RequestError, Response};
 use crate::data::terms::{Proof, Terms, TermsError, UnitAction, UnitStep, Watch};
 use crate::host::clock;
@@ -134,13 +133,11 @@ impl SerialRoute {
             };
         }
         self.requests.fetch_add(1, Ordering::Relaxed);
-        let (response, proof) = self.steps.send(UnitAction::Run, request, guarantees.if_equal.clone()).await;
+        let (response, _) = self.steps.send(UnitAction::Run, request, guarantees.if_equal.clone()).await;
         match &response.result {
             // An earlier attempt may have committed, so the reply must not say that nothing was applied.
             Err(error @ RequestError::OpIdExpired { .. }) => _ = self.failure.get_or_init(|| error.clone().into()),
-            Err(error) if !is_own_error(error) || proof.error.is_some() => {
-                self.fail(&exact(error.clone(), proof.error))
-            }
+            Err(error) if !is_own_error(error) => self.fail(&error.clone().into()),
             _ => {}
         }
         response
@@ -191,13 +188,12 @@ impl SerialUnit {
                 Err(_) => guard.abort().await,
             }
         });
-        let (Response { result, receipt }, proof) =
-            steps.control(UnitAction::Begin(watches), options.consistency).await;
+        let (Response { result, receipt }, _) = steps.control(UnitAction::Begin(watches), options.consistency).await;
         match result {
             Ok(Reply::Bool(true)) => _ = opened.send(()),
             Ok(_) => return Err(Ending { receipt, ..Ending::default() }),
             Err(error) => {
-                return Err(Ending { receipt, ..Ending::failed(exact(error, proof.error).rolled_back()) });
+                return Err(Ending { receipt, ..Ending::failed(ErrorReply::from(error).rolled_back()) });
             }
         }
         let route = SerialRoute {
@@ -239,32 +235,29 @@ impl SerialUnit {
 fn is_own_error(error: &RequestError) -> bool {
     use RequestError as E;
     matches!(
-        Failure::of(error),
-        Failure::Invalid(_)
-            | Failure::Request(
-                E::WrongType
-                    | E::NotInteger
-                    | E::NotFloat
-                    | E::HashNotInteger
-                    | E::HashNotFloat
-                    | E::Overflow
-                    | E::KeyTooLarge { .. }
-                    | E::ValueTooLarge { .. }
-                    | E::TooManySiblings { .. }
-                    | E::CollectionTooLarge { .. }
-                    | E::BadContext
-            )
+        error,
+        E::Invalid(_)
+            | E::WrongType
+            | E::NotInteger
+            | E::NotFloat
+            | E::HashNotInteger
+            | E::HashNotFloat
+            | E::Overflow
+            | E::KeyTooLarge { .. }
+            | E::ValueTooLarge { .. }
+            | E::TooManySiblings { .. }
+            | E::CollectionTooLarge { .. }
+            | E::BadContext
     )
 }
 
 /// Returns the error of a whole command if it rolls the command's unit back. [`SerialRoute::run`] cannot decide this alone,
 /// because a denied request never reaches it, and a command of several steps may recover from a reused operation ID.
 pub(super) fn rollback_cause(answer: &Answer) -> Option<&ErrorReply> {
-    let id_reused = || ErrorReply::from(RequestError::from(Failure::Invalid(Invalid::IdReused)));
     answer
         .as_ref()
         .err()
-        .filter(|error| error.is_cluster_failure() || error.code == Code::Denied || **error == id_reused())
+        .filter(|error| error.is_cluster_failure() || matches!(error.code, Code::Denied | Code::IdReused))
 }
 
 /// Adds a committed unit to a session.
@@ -272,11 +265,6 @@ fn extend(token: &SharedToken, steps: &Steps, proof: &Proof) -> Result<(), Terms
     let (view, before) = (steps.node.view(), token.get());
     let place = Place { position: proof.position.unwrap_or(0), time_ms: proof.time_ms.unwrap_or(0) };
     token.advance(&before, session::after_serial(before.clone(), &view, view.partition_of(&steps.key.bytes), place))
-}
-
-/// Returns the reply for `error`, or for the exact `cause` from the request's proof.
-fn exact(error: RequestError, cause: Option<TermsError>) -> ErrorReply {
-    cause.map_or_else(|| error.into(), ErrorReply::from)
 }
 
 /// Returns the reply of a unit whose commit has failed. The commit's request looks like a read, so the error of a lost
@@ -300,6 +288,6 @@ mod tests {
         let lost = || RequestError::Disconnected { node: "n1".into(), mutation: false };
         assert_eq!(commit_error(lost(), true).applied, Applied::Unknown);
         assert_eq!(commit_error(lost(), false).applied, Applied::No);
-        assert_eq!(commit_error(RequestError::Overloaded("full".into()), true).applied, Applied::No);
+        assert_eq!(commit_error(RequestError::overloaded("full"), true).applied, Applied::No);
     }
 }

@@ -170,7 +170,7 @@ impl Handle {
         timeout_us: u64,
     ) -> Result<tokio::task::JoinHandle<Option<ProxyMessage>>, RequestError> {
         let pending = self.inner.proxy.pending.clone();
-        let refusal = |why| RequestError::Overloaded(format!("cannot forward to {}: {why}", link.peer().name()));
+        let refusal = |why| RequestError::overloaded(format!("cannot forward to {}: {why}", link.peer().name()));
         let (reply, answer) = oneshot::channel();
         match &mut *lock(&pending) {
             all if all.len() >= self.requests_max() => {

@@ -10,7 +10,7 @@ use crate::data::id::{Dot, Incarnation, NodeId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::op::RequestError;
 use crate::data::row::Row;
-use crate::data::terms::{Proof, TermsError};
+use crate::data::terms::Proof;
 use crate::data::token::{Dots, KeyGroup};
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::next::{Next, Step};
@@ -37,7 +37,8 @@ pub(in crate::node::coordinator) struct Bounded {
     undecided: Option<u64>,
     read: Dots,
     written: Dots,
-    error: Option<TermsError>,
+    /// True once this node has found that it cannot serve the session.
+    is_behind: bool,
 }
 
 /// The way in which a read phase satisfies a session token.
@@ -51,7 +52,14 @@ pub(in crate::node::coordinator) enum Coverage {
 
 impl Bounded {
     pub fn new(bounds: Bounds, undecided: Option<u64>) -> Box<Self> {
-        Box::new(Self { bounds, age_ms: None, undecided, read: Dots::default(), written: Dots::default(), error: None })
+        Box::new(Self {
+            bounds,
+            age_ms: None,
+            undecided,
+            read: Dots::default(),
+            written: Dots::default(),
+            is_behind: false,
+        })
     }
 
     /// Gives up the maximum age, so that the proof states no age.
@@ -65,9 +73,9 @@ impl InFlightRequest {
         self.bounded.as_ref().is_some_and(|bounded| bounded.bounds.max_age_ms.is_some())
     }
 
-    /// Returns true if the request's error stands for one of its session.
+    /// Returns true if this node has found that it cannot serve the request's session.
     pub(in crate::node::coordinator) fn is_refused_by_bounds(&self) -> bool {
-        self.bounded.as_ref().is_some_and(|bounded| bounded.error.is_some())
+        self.bounded.as_ref().is_some_and(|bounded| bounded.is_behind)
     }
 
     /// Refuses a valid token that this node cannot serve, although another node may.
@@ -84,15 +92,15 @@ impl InFlightRequest {
             self.timestamping.min = Hlc::from_wall_ms(token.time_ms());
             return Ok(());
         };
-        Err(self.refuse(TermsError::Behind(format!("{} {cause}", cx.view.name_of(cx.options.me)))))
+        Err(self.refuse_as_behind(format!("{} {cause}", cx.view.name_of(cx.options.me))))
     }
 
-    /// Keeps `error` for the proof, and returns the nearest released error.
-    fn refuse(&mut self, error: TermsError) -> RequestError {
+    /// Returns the error for a session that this node cannot serve, and keeps the proof from extending its token.
+    fn refuse_as_behind(&mut self, cause: String) -> RequestError {
         if let Some(bounded) = &mut self.bounded {
-            bounded.error = Some(error.clone());
+            bounded.is_behind = true;
         }
-        error.into()
+        RequestError::Behind(cause)
     }
 
     /// Records for the session what a read phase has seen. `reads` is `None` if it has read only a cached string.
@@ -193,11 +201,11 @@ impl Confirmer {
         &self,
         cx: &RequestContext,
         running: &InFlightRequest,
-        Bounded { bounds: Bounds { mut session, .. }, age_ms, read, written, error, .. }: Bounded,
+        Bounded { bounds: Bounds { mut session, .. }, age_ms, read, written, is_behind, .. }: Bounded,
         failure: Option<&RequestError>,
     ) -> Result<Proof, StoreError> {
         // An error such as a wrong type reveals the key's state too.
-        let has_answer = error.is_none() && !failure.is_some_and(RequestError::retryable);
+        let has_answer = !is_behind && !failure.is_some_and(RequestError::retryable);
         if let Some(token) = session.as_mut().filter(|_| has_answer && running.is_command()) {
             let key = (running.partition, &running.request.key);
             holders(cx).extend(cx.overlay, token, key, (read, written), cx.now.wall_ms)?;
@@ -206,7 +214,7 @@ impl Confirmer {
                 token.drop_floor();
             }
         }
-        Ok(Proof { age_ms: age_ms.filter(|_| has_answer), session, error, ..Proof::default() })
+        Ok(Proof { age_ms: age_ms.filter(|_| has_answer), session, ..Proof::default() })
     }
 }
 
@@ -287,6 +295,6 @@ pub(in crate::node::coordinator) fn fail_behind(
     };
     cx.stats.add("sessions_behind_total", 1);
     running.receipt.acks = reads.acks.values().cloned().collect();
-    let error = running.refuse(TermsError::Behind(cause));
+    let error = running.refuse_as_behind(cause);
     Ok(Next::Finish(running, Err(error)))
 }

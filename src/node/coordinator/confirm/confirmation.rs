@@ -532,7 +532,7 @@ impl Confirmer {
             _ => None,
         };
         if running.unit.part == Part::Tried && running.confirmed.is_none() {
-            let error = RequestError::Overloaded("the command must read other replicas".into());
+            let error = RequestError::overloaded("the command must read other replicas");
             return Ok(Break(Next::Finish(running, Err(error))));
         }
         if running.confirmed.as_ref().is_some_and(|it| it.is_for_one_write()) && !cx.requests.try_lock_key(&mut running)

@@ -12,6 +12,7 @@ use super::route::{Affinity, UNRESPONSIVE_US, reads_one_replica};
 use super::send::{send_forward, unpark_forwarded};
 use super::succession::POLL_MS;
 use super::{CHECK_US, Forwarder, Way};
+use crate::data::failure::Overload;
 use crate::data::id::NodeId;
 use crate::data::op::{RequestError, Response};
 use crate::data::rerun::Rerun;
@@ -21,7 +22,6 @@ use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::node::coordinator::unit::bundle::HEARD_US;
 use crate::storage::StoreError;
-use crate::wire::carriers::signal::Signal;
 use crate::wire::forwarding::{ForwardingBody, Relayed};
 use crate::wire::message::Ticket;
 
@@ -391,15 +391,15 @@ impl Forwarder {
         }
         let seeks_first_owner = running.attempt.is_bound() && running.lock_id().is_none();
         let attempt = &mut running.attempt;
-        let signal = response.signal();
+        let overload = response.overload();
         match &response.result {
-            Err(_) if signal == Some(Signal::LeaseEnded) && attempt.resends < RESENDS_MAX => {
+            Err(RequestError::Overloaded(Overload::LeaseEnded)) if attempt.resends < RESENDS_MAX => {
                 attempt.resends += 1;
                 attempt.lapses += u8::from(attempt.may_have_run());
                 self.forward_again(cx, running).map(Break)
             }
             // The request is held, and routed again when this node may have learned the new order too.
-            Err(_) if signal == Some(Signal::PassedOn) => {
+            Err(RequestError::Overloaded(Overload::PassedOn)) => {
                 *attempt = Attempt { rule: Rule::Bound, ..Attempt::default() };
                 running.wake_us = running.deadline_us.min(cx.now.mono_us + POLL_MS * 1_000);
                 Ok(Break(Next::Wait(ticket, running)))
@@ -408,10 +408,10 @@ impl Forwarder {
             Err(RequestError::Overloaded(_) | RequestError::Stopping { .. } | RequestError::StoreFailed { .. })
                 if attempt.progress == Progress::Copied
                     && !running.needs.is_read()
-                    && !matches!(signal, Some(Signal::StillWaiting | Signal::AtLimit)) =>
+                    && !matches!(overload, Some(Overload::StillWaiting | Overload::AtLimit { .. })) =>
             {
                 // A busy first owner keeps the request, and answers its next copy.
-                if !(seeks_first_owner && signal.is_some_and(Signal::is_from_busy_owner)) {
+                if !(seeks_first_owner && overload.is_some_and(Overload::is_from_busy_owner)) {
                     (attempt.rule, attempt.until_us) = (Rule::Free, cx.now.mono_us);
                 }
                 Ok(Break(Next::Wait(ticket, running)))

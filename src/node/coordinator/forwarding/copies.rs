@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{Forwarder, Way};
+use crate::data::failure::Busy;
 use crate::data::id::{NodeId, OpId};
-use crate::data::op::{RequestError, Response};
+use crate::data::op::Response;
 use crate::node::coordinator::Origin;
 use crate::node::coordinator::confirm::voucher::is_small;
 use crate::node::coordinator::context::RequestContext;
@@ -14,7 +15,6 @@ use crate::node::coordinator::request::InFlightRequest;
 use crate::node::coordinator::write::light_write::promote_light_writes;
 use crate::node::effects::Effects;
 use crate::node::io::ShardOptions;
-use crate::wire::carriers::signal::DISK_FULL;
 use crate::wire::forwarding::{ForwardingBody, Relayed};
 use crate::wire::message::{Body, Ticket};
 
@@ -130,7 +130,7 @@ impl Forwarder {
         if may_have_run {
             return Arrival::Known(self.answer_copy(cx, way, ticket));
         } else if cx.lacks_room && request.op.asks_for_room() {
-            let result = Err(RequestError::Overloaded(format!("{}: {DISK_FULL}", cx.view.name_of(cx.options.me))));
+            let result = Err(Busy::DiskFull.at(cx.view.name_of(cx.options.me)));
             push_answer(cx.out, origin, way.partition, Response { result, receipt: Default::default() });
             return Arrival::Known(Next::Done);
         }

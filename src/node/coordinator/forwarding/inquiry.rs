@@ -9,6 +9,7 @@ use std::ops::ControlFlow::{Break, Continue};
 use super::attempt::{attempt_us, send_relayed};
 use super::reach::Reach;
 use super::{CHECK_US, Forwarder, Way};
+use crate::data::failure::Overload;
 use crate::data::id::NodeId;
 use crate::data::op::{Outcome, Reply, RequestError};
 use crate::node::coordinator::context::RequestContext;
@@ -17,7 +18,6 @@ use crate::node::coordinator::next::{Gate, Next, Step};
 use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::storage::StoreError;
-use crate::wire::carriers::signal::Signal;
 use crate::wire::message::Ticket;
 
 /// The only attempt of a write whose outcome is unknown. Its lease has ended.
@@ -135,8 +135,10 @@ pub(in crate::node::coordinator) fn rules_out_write(error: &RequestError) -> boo
     match error {
         // A node may refuse one copy with these errors while another copy runs.
         RequestError::Protocol(_) | RequestError::CollectionTooLarge { entries: 0, .. } => false,
-        RequestError::Overloaded(_) => error.signal() == Some(Signal::LeaseEnded),
-        RequestError::Timeout { .. } | RequestError::Unavailable { .. } => error.outcome() == Outcome::NotApplied,
+        RequestError::Overloaded(cause) => matches!(cause, Overload::LeaseEnded),
+        RequestError::Timeout { .. } | RequestError::Unavailable { .. } | RequestError::Behind(_) => {
+            error.outcome() == Outcome::NotApplied
+        }
         _ => is_rejection(error),
     }
 }

@@ -4,6 +4,7 @@ use super::Forwarder;
 use super::inquiry::{Inquiry, pass_inquiry};
 use super::route::is_outsider;
 use crate::data::consistency::{Consistency, Level};
+use crate::data::failure::{Invalid, Overload};
 use crate::data::id::NodeId;
 use crate::data::op::{Outcome, Request, RequestError, Response};
 use crate::data::terms::Proof;
@@ -20,7 +21,6 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Traffic;
 use crate::storage::StoreError;
 use crate::wire::bundle::{Decline, Turn};
-use crate::wire::carriers::signal::Signal;
 use crate::wire::forward::Extra;
 use crate::wire::message::{Body, PeerMessage, Ticket};
 use crate::wire::unit::{Action, LockId};
@@ -129,8 +129,7 @@ impl Forwarder {
         if let (Some(_), Ok(reply)) = (&running.unit.action, &response.result) {
             self.note_unit_reply(cx, from, &running, reply);
         }
-        let signal = response.signal();
-        if signal == Some(Signal::StillWaiting) {
+        if response.overload() == Some(&Overload::StillWaiting) {
             return self.keep_waiting(cx, running);
         }
         let again = matches!(
@@ -139,10 +138,12 @@ impl Forwarder {
                 | RequestError::OutOfService { .. }
                 | RequestError::StoreFailed { .. }
                 | RequestError::Unavailable { .. }
+                | RequestError::Behind(_)
                 | RequestError::Overloaded(_))
         );
         // The next owner would be a second coordinator beside a busy first owner.
-        let again = again && !(running.attempt.is_bound() && signal.is_some_and(Signal::is_from_busy_owner));
+        let again =
+            again && !(running.attempt.is_bound() && response.overload().is_some_and(Overload::is_from_busy_owner));
         // If the operation ID is valid by this node's clock, the owner's clock is ahead, and another owner may accept
         // it.
         let again = again
@@ -152,7 +153,7 @@ impl Forwarder {
         // A fallback level can also make up for too few owners or zones among enough answers.
         let may_do_better = |error: &RequestError| {
             is_for_lack_of_nodes(error, running.request.consistency)
-                || running.may_lower_level() && matches!(error, RequestError::Timeout { .. })
+                || running.may_lower_level() && error.is_unanswered()
         };
         let again = again
             || response.result.as_ref().is_err_and(may_do_better)
@@ -165,12 +166,13 @@ impl Forwarder {
             return self.forward_on(cx, running, unknown);
         }
         let Response { result, mut receipt } = response;
-        if running.lowers_level_on(&result) && proof.as_ref().is_none_or(|proof| proof.error.is_none()) {
+        if running.lowers_level_on(&result) {
             return Ok(Next::LowerLevel(running));
         }
         let mut running = pass!(pass_inquiry(cx, running, &result));
         // An owner applies one write for each ID, so this rejection also covers its unanswered attempt.
-        running.unanswered_forward.take_if(|owner| *owner == from && signal == Some(Signal::IdReused));
+        let is_id_reused = matches!(result, Err(RequestError::Invalid(Invalid::IdReused)));
+        running.unanswered_forward.take_if(|owner| *owner == from && is_id_reused);
         running.settlement(&result).mark(cx, &mut receipt);
         let response = Response { result: result.map_err(|error| in_doubt(cx.view, &running, error)), receipt };
         match proof {
@@ -241,5 +243,5 @@ fn is_for_lack_of_nodes(error: &RequestError, consistency: Consistency) -> bool 
     let is_zonal = |level| matches!(level, Level::LocalQuorum | Level::EachQuorum);
     let has_zones = consistency.zones > 1 || is_zonal(consistency.write) || consistency.durable.is_some_and(is_zonal);
     matches!(error, RequestError::Timeout { needed, got, .. } if got < needed || has_zones && *needed > 0)
-        || matches!(error.signal(), Some(Signal::ReplyLost | Signal::RemovalsLost))
+        || matches!(error, RequestError::ReplyLost | RequestError::RemovalsLost)
 }

@@ -12,8 +12,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::Forwarder;
 use super::lease::stated_place;
 use super::route::{Affinity, UNRESPONSIVE_US};
+use crate::data::failure::Overload;
 use crate::data::id::{NodeId, Partition};
-use crate::data::op::{Key, Reply, RequestError};
+use crate::data::op::{Key, Reply};
 use crate::node::coordinator::Origin;
 use crate::node::coordinator::confirm::confirmation::Confirmation;
 use crate::node::coordinator::context::RequestContext;
@@ -263,7 +264,7 @@ impl Forwarder {
                 if let Some(first) = order.first() {
                     cx.peers.expect(*first, partition, now_us);
                 }
-                Next::Finish(running, Err(RequestError::passed_on()))
+                Next::Finish(running, Err(Overload::PassedOn.into()))
             } else if has_successor
                 && !running.attempt.has_begun()
                 && let Some(to) = self.route(cx, &running, &NodeSet::default())?

@@ -8,6 +8,7 @@
 //! reachable owner never does, so units that only read or remove stay isolated even if all disks are full.
 
 use super::Forwarder;
+use crate::data::failure::Overload;
 use crate::data::id::NodeId;
 use crate::data::op::{Reply, RequestError};
 use crate::node::coordinator::Origin;
@@ -81,7 +82,7 @@ impl Forwarder {
             check_reachable(cx, running)?;
         }
         if self.other_grantor(cx, running, &NodeSet::default()).is_some() {
-            return Err(RequestError::grants_no_locks(cx.view.name_of(cx.options.me)));
+            return Err(Overload::NoLocks { node: cx.view.name_of(cx.options.me).into() }.into());
         }
         Ok(())
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::Lifecycle;
 use crate::data::consistency::{Level, Receipt};
 use crate::data::context::Context;
+use crate::data::failure::Overload;
 use crate::data::id::Partition;
 use crate::data::op::{Request, RequestError, Response};
 use crate::node::coordinator::confirm::bounds::Bounded;
@@ -126,7 +127,7 @@ impl Lifecycle {
         let partition = cx.view.partition_of(&request.key.bytes);
         if let Origin::Peer { node, ticket } = origin {
             if is_void(ticket) {
-                let refusal = Response { result: Err(RequestError::lease_ended()), receipt: Receipt::default() };
+                let refusal = Response { result: Err(Overload::LeaseEnded.into()), receipt: Receipt::default() };
                 push_answer(cx.out, origin, partition, refusal);
                 return Ok(Next::Done);
             }
@@ -280,7 +281,7 @@ impl Lifecycle {
         }
         let under_way = cx.requests.count() + cx.light_writes.count() + self.confirmer.rounds().count();
         if under_way >= options.requests_max {
-            return Err(RequestError::at_limit(under_way));
+            return Err(Overload::AtLimit { requests: under_way as u64 }.into());
         }
         Ok(())
     }

@@ -328,11 +328,12 @@ impl Lifecycle {
             return self.units.finish_part(running.unit.part, Response { result, receipt: running.receipt });
         }
         let is_ruled_out = result.as_ref().is_err_and(rules_out_write);
+        let is_behind = running.is_refused_by_bounds();
         let proof = running.bounded.take().map(|it| self.confirmer.prove(cx, &running, *it, result.as_ref().err()));
         let (proof, response) = (proof.transpose()?, Response { result, receipt: running.receipt });
         // A copy of a forwarded request cannot find these replies by its operation ID.
         let is_kept = match &proof {
-            Some(proof) => is_ruled_out && proof.error.is_none(),
+            Some(_) => is_ruled_out && !is_behind,
             None => (is_ruled_out || running.unit.action.is_some()) && running.lease != Lease::NONE,
         };
         if is_kept {

@@ -10,12 +10,13 @@ use super::plan::{Counts, Purpose, ReadPlan};
 use super::ranges::Phases;
 use super::{abridged, emptying};
 use crate::data::consistency::{Consistency, Level};
+use crate::data::failure::Busy;
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, Reply, Request, RequestError};
 use crate::data::row::Row;
 use crate::node::coordinator::confirm::bounds::fail_behind;
 use crate::node::coordinator::context::RequestContext;
-use crate::node::coordinator::errors::{effect_lost, too_many_entries};
+use crate::node::coordinator::errors::too_many_entries;
 use crate::node::coordinator::next::{Next, Step, pass};
 use crate::node::coordinator::node_set::{NodeMap, NodeSet};
 use crate::node::coordinator::quorum::Quorum;
@@ -486,7 +487,7 @@ pub(in crate::node::coordinator) fn take_reading(
         return Ok(running.wait_in(Stage::Reading(reads), ticket));
     };
     // A replica does not know the request's timeout, so it queues a large read only for a fixed time. It has not failed.
-    if result.as_ref().is_err_and(Refusal::has_expired_in_queue) && !running.is_cancelled_read() {
+    if matches!(result, Err(Refusal::Busy { cause: Busy::ExpiredInQueue })) && !running.is_cancelled_read() {
         send_read(cx, from, ticket, &running, &reads, None);
         return Ok(running.wait_in(Stage::Reading(reads), ticket));
     }
@@ -541,7 +542,7 @@ pub(in crate::node::coordinator) fn take_reading(
             return Ok(Next::Restart(running, Restart::ReadMore(Reach::Whole)));
         }
         Err(Refusal::TooLarge { .. }) if running.paging.retry_scope.is_some() => {
-            return Ok(Next::Finish(running, Err(effect_lost())));
+            return Ok(Next::Finish(running, Err(RequestError::ChangesLost)));
         }
         // The write needs no stored value, so it must not fail for their size. Its reply then counts the local fields.
         Err(Refusal::TooLarge { .. }) if reads_only_for_reply(cx, &running, &reads) => {

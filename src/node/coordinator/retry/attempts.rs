@@ -140,7 +140,7 @@ pub(in crate::node::coordinator) fn marker(
         if is_clients && (request.alike && is_alone || count >= CLIENT_MARKERS_MAX) {
             return Ok(None);
         } else if count >= MARKERS_MAX {
-            return Err(RequestError::attempt_unknown());
+            return Err(RequestError::AttemptUnknown);
         }
     }
     let window_ms = if request.remember { cx.options.op_id_window_ms } else { cx.options.settle_us / 1_000 };

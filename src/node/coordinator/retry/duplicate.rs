@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::attempts::mark_found_attempt;
 use crate::data::clock::Hlc;
 use crate::data::consistency::Ack;
+use crate::data::failure::{Invalid, Overload};
 use crate::data::id::{Dot, Incarnation, NodeId, OpId};
 use crate::data::mutation::{Delta, Mutation};
 use crate::data::object::Object;
@@ -14,7 +15,7 @@ use crate::data::op::{Reply, RequestError};
 use crate::data::provenance::OperationTag;
 use crate::data::row::Row;
 use crate::node::coordinator::context::RequestContext;
-use crate::node::coordinator::errors::{effect_lost, refused};
+use crate::node::coordinator::errors::refused;
 use crate::node::coordinator::next::{Gate, Next, Step};
 use crate::node::coordinator::node_set::{NodeMap, NodeSet};
 use crate::node::coordinator::read::decision::Merged;
@@ -184,7 +185,7 @@ pub(in crate::node::coordinator) fn pass_earlier_attempt(
     if known.is_none() && hinted.is_none() {
         return Ok(match running.paging.retry_scope {
             // The node that reported the ID has not answered again, and the write must not run twice.
-            Some(_) => Break(Next::Finish(running, Err(RequestError::reply_lost()))),
+            Some(_) => Break(Next::Finish(running, Err(RequestError::ReplyLost))),
             None => Continue(running),
         });
     }
@@ -196,12 +197,12 @@ pub(in crate::node::coordinator) fn pass_earlier_attempt(
     if !is_told && known.may_hide_removals(cx, &running, held) || doubts_log {
         return Ok(Break(match running.confirmed {
             Some(_) => Next::Restart(running, Restart::Unconfirmed),
-            None => Next::Finish(running, Err(RequestError::removals_lost())),
+            None => Next::Finish(running, Err(RequestError::RemovalsLost)),
         }));
     }
     // A fallback node keeps only the ID after its handoff. Without an owner's rows, the retry has nothing to replicate.
     if !is_told && held.is_empty() {
-        return Ok(Break(Next::Finish(running, Err(RequestError::reply_lost()))));
+        return Ok(Break(Next::Finish(running, Err(RequestError::ReplyLost))));
     }
     let is_mixed = *mixed || owner && cx.replica.mask(cx.overlay, &running.request.key)?.is_mixed();
     if let Some(whole) = unread_collection(cx, &running, scope, is_mixed)
@@ -215,7 +216,7 @@ pub(in crate::node::coordinator) fn pass_earlier_attempt(
             return Ok(Break(Next::Restart(running, Restart::ReadCollection(whole))));
         }
         if !known.meets_level(cx, &running) {
-            return Ok(Break(Next::Finish(running, Err(effect_lost()))));
+            return Ok(Break(Next::Finish(running, Err(RequestError::ChangesLost))));
         }
     }
     // The effect of the first attempt may be among the garbage, and an owner that was not read may lack it.
@@ -257,7 +258,7 @@ fn answer_duplicate(
     running.receipt.duplicate = true;
     let request = &running.request;
     if known.iter().any(|entry| entry.op_id == request.op_id && entry.key != request.key) {
-        return Ok(Next::Finish(running, Err(RequestError::id_reused())));
+        return Ok(Next::Finish(running, Err(Invalid::IdReused.into())));
     }
     let recorded = take_latest_reply(&mut known);
     // If a marker has superseded the attempt that was found, only the rows show the one that counts.
@@ -304,7 +305,7 @@ fn answer_duplicate(
             } else if !owner {
                 let away = cx.view.write_owners(running.partition);
                 if !cx.hints.keep(cx.overlay, running.partition, away, &delta, cx.options.hint_bytes_max)? {
-                    return Ok(Next::Finish(running, Err(RequestError::hints_full())));
+                    return Ok(Next::Finish(running, Err(Overload::HintsFull.into())));
                 }
             }
             Payload::Delta(Arc::new(delta))
@@ -324,7 +325,7 @@ fn answer_duplicate(
                 )?),
             };
             let Some(payload) = existing(cx, &running, object, owner, note)? else {
-                return Ok(Next::Finish(running, Err(RequestError::hints_full())));
+                return Ok(Next::Finish(running, Err(Overload::HintsFull.into())));
             };
             payload
         }
@@ -358,7 +359,7 @@ pub(in crate::node::coordinator) fn replicate_duplicate(
             Reply::Bool(true)
         }
         (None, Some(reply)) => reply,
-        (None, None) => return Ok(Next::Finish(running, Err(RequestError::reply_lost()))),
+        (None, None) => return Ok(Next::Finish(running, Err(RequestError::ReplyLost))),
     };
     // The write keeps its original timestamp, so that it stays earlier than the writes that followed it.
     Ok(Next::Replicate(running, payload, reply, Corrections::forbidden()))

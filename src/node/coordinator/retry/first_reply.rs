@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use super::attempts::Earlier;
 use crate::data::clock::{Hlc, Stamp};
+use crate::data::failure::Invalid;
 use crate::data::id::{Incarnation, NodeId, OpId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::op::{Key, Reply, Request, RequestError};
@@ -19,13 +20,13 @@ use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::request::{Corrections, InFlightRequest, Payload, Stage};
 use crate::node::coordinator::store::store_locally;
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::migrate::replies::row_of_version_7;
 use crate::node::replies::{NewestReply, ReplyRow, StoredReply, expiring_string, until_ms};
 use crate::node::shortcuts::Shortcut;
 use crate::node::types::needs::Handling;
 use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::carriers::first_reply::CARRIED_BYTES_MAX;
-use crate::wire::carriers::signal::Signal;
 use crate::wire::message::{Body, Role, Rows, Scope, Ticket};
 
 /// The form in which the replicas keep the reply to a write.
@@ -44,7 +45,7 @@ impl Keeping {
     fn row(self, request: &Request, view: &View) -> Option<ReplyRow> {
         match self {
             Self::Checked => ReplyRow::of(request, None, view),
-            Self::OfVersion7 => ReplyRow::of_version_7(request),
+            Self::OfVersion7 => row_of_version_7(request),
             Self::Plain => ReplyRow::key_of(request, view).map(|key| ReplyRow { key, fingerprint: None }),
         }
     }
@@ -381,12 +382,12 @@ pub(in crate::node::coordinator) fn finish_recall(
                         return Ok(Next::Replicate(running, payload, reply, Corrections::forbidden()));
                     }
                 }
-                Err(RequestError::reply_lost())
+                Err(RequestError::ReplyLost)
             }
             None => Ok(reply),
         },
-        Some(Err(error)) if error.signal() == Some(Signal::IdReused) => Err(error),
-        _ => reconstructed.filter(|reply| running.is_exact(reply)).ok_or_else(RequestError::reply_lost),
+        Some(Err(error @ RequestError::Invalid(Invalid::IdReused))) => Err(error),
+        _ => reconstructed.filter(|reply| running.is_exact(reply)).ok_or(RequestError::ReplyLost),
     };
     Ok(Next::Finish(running, result))
 }

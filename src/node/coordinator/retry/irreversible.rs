@@ -73,7 +73,7 @@ impl Retries {
                 None if is_first => {
                     return WriteDecision::Refuse(cx.unavailable(running.partition, 1, &Default::default()));
                 }
-                None => return WriteDecision::Refuse(RequestError::attempt_unknown()),
+                None => return WriteDecision::Refuse(RequestError::AttemptUnknown),
                 // An owner that is cut off must not take an element and then fail, while the first owner leaves no notes yet.
                 Some(1..) if running.may_read_too_few(cx) => {
                     return WriteDecision::Restart(Restart::Widen(Breadth::WriteLevel));
@@ -86,13 +86,13 @@ impl Retries {
         }
         let unheard = running.unheard_owners(cx);
         if foreign_us.is_some_and(|asked_us| *asked_us >= running.started_us) {
-            WriteDecision::Refuse(RequestError::attempt_unknown())
+            WriteDecision::Refuse(RequestError::AttemptUnknown)
         } else if unheard.is_empty() && running.confirmed.is_none() {
             decision
         } else if running.breadth != Breadth::AllOwners && unheard.into_iter().all(|owner| cx.hears(owner)) {
             WriteDecision::Restart(Restart::Widen(Breadth::AllOwners))
         } else {
-            WriteDecision::Refuse(RequestError::attempt_unknown())
+            WriteDecision::Refuse(RequestError::AttemptUnknown)
         }
     }
 }

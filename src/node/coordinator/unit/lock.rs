@@ -15,6 +15,7 @@ use std::ops::ControlFlow::{Break, Continue};
 
 use super::stamps::StampQueue;
 use super::{Units, watch};
+use crate::data::failure::Overload;
 use crate::data::id::{Dot, Partition};
 use crate::data::object::Object;
 use crate::data::op::{Key, Reply, RequestError};
@@ -471,7 +472,7 @@ impl Units {
             Some(Action::LockAndConfirm { .. } | Action::Defer(_) | Action::Hold(_)) => {
                 unreachable!("a role holds the basic form")
             }
-            Some(Action::Step { .. } | Action::Take { .. }) => Err(RequestError::Overloaded(DECLINED.into())),
+            Some(Action::Step { .. } | Action::Take { .. }) => Err(RequestError::overloaded(DECLINED)),
             Some(Action::Settle { .. }) => {
                 Err(RequestError::Disconnected { node: view.name_of(me).to_string(), mutation: true })
             }
@@ -488,7 +489,7 @@ impl Units {
             Some(Action::Context { node } | Action::Changed { node, .. })
                 if !cx.view.is_owner(running.partition, *node) =>
             {
-                Err(RequestError::Overloaded(format!("{} does not own the watched key", cx.view.name_of(*node))))
+                Err(RequestError::overloaded(format!("{} does not own the watched key", cx.view.name_of(*node))))
             }
             Some(Action::Context { .. }) => Ok(watch::context(cx, running.partition)?),
             Some(Action::Changed { since, .. }) => Ok(watch::has_changed(cx, running.partition, key, since)?),
@@ -655,7 +656,7 @@ impl Units {
                 let holder = lock.holder.as_ref().filter(|holder| holder.claim != Claim::Reserved);
                 Ok(Reply::Integer(holder.map_or(0, |holder| holder.unit as i64)))
             }
-            _ if running.is_forwarded() => Err(RequestError::still_waiting()),
+            _ if running.is_forwarded() => Err(Overload::StillWaiting.into()),
             _ => Err(waited_too_long()),
         };
         Ok(Next::Finish(running, result))
@@ -812,7 +813,7 @@ fn expires_within(
 }
 
 fn lost_lock(node: &str) -> RequestError {
-    RequestError::Overloaded(format!("{node} no longer holds the key for this transaction or script"))
+    RequestError::overloaded(format!("{node} no longer holds the key for this transaction or script"))
 }
 
 /// Returns the error for a request whose deadline passed while it waited for its key.

@@ -16,8 +16,9 @@ use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
 
 use super::Requests;
+use crate::data::failure::Overload;
 use crate::data::id::Partition;
-use crate::data::op::{Key, RequestError};
+use crate::data::op::Key;
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::forwarding::route::UNRESPONSIVE_US;
 use crate::node::coordinator::next::{Next, Step};
@@ -200,7 +201,7 @@ pub(in crate::node::coordinator) fn stop_awaiting_key(
         return Ok(Next::Begin(running));
     }
     if running.reports_its_wait() {
-        return Ok(Next::Finish(running, Err(RequestError::still_waiting())));
+        return Ok(Next::Finish(running, Err(Overload::StillWaiting.into())));
     }
     if running.may_take_lock_over() {
         return Ok(join_key_queue(cx, place, running, reads));

@@ -4,6 +4,7 @@ use super::decision::{Situation, WriteDecision};
 use super::relocate::{self, previous_tally};
 use crate::data::clock::Hlc;
 use crate::data::extended::Access;
+use crate::data::failure::Overload;
 use crate::data::id::{Dot, Incarnation};
 use crate::data::lifetime::ExpiryCopy;
 use crate::data::mutation::{Basis, Delta, Effect, Entry, Mutation};
@@ -165,7 +166,7 @@ pub(in crate::node::coordinator) fn plan_write(
         return Ok(WriteDecision::Refuse(error));
     }
     if has_outlived_its_key(cx, running, object) {
-        return Ok(WriteDecision::Refuse(RequestError::reply_lost()));
+        return Ok(WriteDecision::Refuse(RequestError::ReplyLost));
     }
     // Live entries may be on a later page.
     let mine = running.paging.next_cursor.is_some() || needs.rows.has_live(&with_expiry, wall_ms);
@@ -379,7 +380,7 @@ fn replicate_existing(
         marker.into_iter().chain(effects.map(|effects| Mutation { dot: mint.dot(), effects })).collect()
     })?;
     let Some(payload) = existing(cx, &running, object, owner, Some(note))? else {
-        return Ok(Next::Finish(running, Err(RequestError::hints_full())));
+        return Ok(Next::Finish(running, Err(Overload::HintsFull.into())));
     };
     // An owner that was not read may still hold an entry that the others have removed, so its fsync proves nothing.
     if running.request.consistency.durable.is_some() && running.needs.removes_observed() {
@@ -401,7 +402,7 @@ fn commit(
     reply: Reply,
 ) -> Step {
     if !store_locally(cx, &running, &delta, owner)? {
-        return Ok(Next::Finish(running, Err(RequestError::hints_full())));
+        return Ok(Next::Finish(running, Err(Overload::HintsFull.into())));
     }
     Ok(Next::Stored(StoredWrite { running, reply, change: Change::New(delta, object) }))
 }

@@ -386,7 +386,8 @@ pub(in crate::node::coordinator) fn acknowledged(
 /// Fails a write whose value is stored, but which can no longer safely remove the increments that the value
 /// replaces: the client may have been answered by another node and have incremented again.
 fn fail_counter_reset(running: Box<InFlightRequest>) -> Step {
-    Ok(Next::Finish(running, Err(RequestError::unknown_without("the reset of earlier increments"))))
+    let missing = vec!["the reset of earlier increments".into()];
+    Ok(Next::Finish(running, Err(RequestError::Timeout { needed: 0, got: 0, missing, mutation: true })))
 }
 
 /// Evaluates `strays`, an owner's report that the write may be in the wrong TTL generation (the part of a key's

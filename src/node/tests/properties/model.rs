@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::data::decimal::Decimal;
-use super::data::op::{Condition, DeadlineCondition, Kind, Op, Reply, RequestError, SetExpiry};
+use super::data::op::{Condition, DeadlineCondition, Op, Reply, RequestError, SetExpiry, Type};
 
 /// No expiry.
 const NEVER: Option<u64> = None;
@@ -22,13 +22,13 @@ enum Value {
 }
 
 impl Value {
-    fn kind(&self) -> Kind {
+    fn kind(&self) -> Type {
         match self {
-            Value::Text(_) => Kind::String,
-            Value::Set(_) => Kind::Set,
-            Value::Hash(_) => Kind::Hash,
-            Value::Siblings(_) => Kind::Siblings,
-            Value::Flag => Kind::Flag,
+            Value::Text(_) => Type::String,
+            Value::Set(_) => Type::Set,
+            Value::Hash(_) => Type::Hash,
+            Value::Siblings(_) => Type::Siblings,
+            Value::Flag => Type::Flag,
         }
     }
 
@@ -94,16 +94,16 @@ impl Model {
     fn done(&mut self, op: &Op, actual: Option<&Reply>) -> Result<Reply, RequestError> {
         let wanted = match op {
             Op::Get | Op::GetDelete | Op::GetExpire { .. } | Op::Append { .. } | Op::Increment { .. } => {
-                Some(Kind::String)
+                Some(Type::String)
             }
-            Op::Set { old: true, .. } => Some(Kind::String),
-            Op::SetAdd { .. } | Op::SetRemove { .. } | Op::SetMembers | Op::SetPage { .. } => Some(Kind::Set),
-            Op::SetContains { .. } | Op::SetLength | Op::SetPick { .. } | Op::SetPageRemove { .. } => Some(Kind::Set),
-            Op::HashSet { .. } | Op::HashGet { .. } | Op::HashAll | Op::HashPage { .. } => Some(Kind::Hash),
-            Op::HashRemove { .. } | Op::HashLength | Op::HashIncrement { .. } => Some(Kind::Hash),
-            Op::HashPageRemove { .. } => Some(Kind::Hash),
-            Op::SiblingsGet | Op::SiblingsPut { .. } => Some(Kind::Siblings),
-            Op::FlagGet | Op::FlagSet { .. } => Some(Kind::Flag),
+            Op::Set { old: true, .. } => Some(Type::String),
+            Op::SetAdd { .. } | Op::SetRemove { .. } | Op::SetMembers | Op::SetPage { .. } => Some(Type::Set),
+            Op::SetContains { .. } | Op::SetLength | Op::SetPick { .. } | Op::SetPageRemove { .. } => Some(Type::Set),
+            Op::HashSet { .. } | Op::HashGet { .. } | Op::HashAll | Op::HashPage { .. } => Some(Type::Hash),
+            Op::HashRemove { .. } | Op::HashLength | Op::HashIncrement { .. } => Some(Type::Hash),
+            Op::HashPageRemove { .. } => Some(Type::Hash),
+            Op::SiblingsGet | Op::SiblingsPut { .. } => Some(Type::Siblings),
+            Op::FlagGet | Op::FlagSet { .. } => Some(Type::Flag),
             Op::Kind | Op::Kinds | Op::Exists | Op::Deadline | Op::SetDeadline { .. } | Op::Set { .. } => None,
             Op::Delete | Op::DeleteRest => None,
         };
@@ -126,7 +126,7 @@ impl Model {
             Op::Deadline => Reply::Deadline(kind.map(|_| at_ms)),
             Op::Delete => Reply::Bool(self.held.take().is_some()),
             Op::DeleteRest => {
-                let is_rest = |(value, _): &mut _| !matches!(Value::kind(value), Kind::Set | Kind::Hash);
+                let is_rest = |(value, _): &mut _| !matches!(Value::kind(value), Type::Set | Type::Hash);
                 Reply::Bool(self.held.take_if(is_rest).is_some())
             }
             Op::SetDeadline { at_ms: to, condition } => {

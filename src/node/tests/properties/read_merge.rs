@@ -9,6 +9,7 @@ use proptest::prelude::*;
 use super::{Cluster, Envelope, numbered};
 use crate::data::consistency::Level;
 use crate::data::decimal::Decimal;
+use crate::data::failure::Busy;
 use crate::data::op::{Condition, DeadlineCondition, Op, Reply, RequestError, SetExpiry};
 use crate::node::tests::harness::IN_SYNC_MS;
 use crate::wire::message::Refusal;
@@ -72,7 +73,8 @@ fn a_read_fails_immediately_if_only_fallback_nodes_without_hints_reply() {
 fn replies_still_count_after_another_owner_refuses() {
     let mut cluster = Cluster { holds: |_| true, ..Cluster::with_layout(numbered(5, 5, 1)) };
     let refuse = |cluster: &mut Cluster, asked: Envelope| {
-        let message = asked.message.refused("owner", Refusal::Busy { cause: "its disk is full".into() }).unwrap();
+        let message =
+            asked.message.refused("owner", Refusal::Busy { cause: Busy::Resource("its disk is full".into()) }).unwrap();
         cluster.deliver(0, cluster.arrival(Envelope { from: asked.to, to: 0, message, ..asked }));
     };
     let take_reads = |cluster: &mut Cluster| Vec::from_iter(cluster.in_flight.drain(..).filter(Envelope::is_read));

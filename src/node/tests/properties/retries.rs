@@ -140,7 +140,7 @@ fn a_retry_gets_the_first_reply_or_an_unknown_outcome() {
         let first = cluster.retry(1, op.clone(), op_id).result;
         for node in 0..3 {
             let actual = cluster.retry(node, op.clone(), op_id).result;
-            let is_unknown = matches!(actual, Err(RequestError::Timeout { .. }));
+            let is_unknown = actual.as_ref().is_err_and(RequestError::is_unanswered);
             assert!(
                 actual == first || is_unknown && matches!(op, Op::GetDelete | Op::Set { old: true, .. }),
                 "{op:?}: {first:?}, then {actual:?}"
@@ -181,7 +181,7 @@ fn a_retried_pop_does_not_return_a_member_that_another_client_removed() {
             for _ in 0..3 {
                 let actual = cluster.retry(at, pick.clone(), op_id).result;
                 let is_none = matches!(&actual, Ok(Reply::Members(members)) if members.is_empty());
-                assert!(is_none || matches!(actual, Err(RequestError::Timeout { .. })), "{actual:?}");
+                assert!(is_none || actual.as_ref().is_err_and(RequestError::is_unanswered), "{actual:?}");
             }
         }
     }

@@ -11,7 +11,9 @@ use super::{Cluster, Envelope};
 use crate::data::consistency::Level;
 use crate::data::decimal::Decimal;
 use crate::data::id::OpId;
-use crate::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, RequestError, Response, SetExpiry};
+use crate::data::op::{
+    Condition, DeadlineCondition, Key, Op, Outcome, Reply, Request, RequestError, Response, SetExpiry,
+};
 use crate::data::path::PLACES;
 use crate::node::coordinator::plan;
 use crate::node::io::Traffic;
@@ -391,7 +393,9 @@ fn an_increment_after_a_set_survives() {
 /// another node finds the value.
 #[test]
 fn a_set_does_not_succeed_before_earlier_increments_are_reset() {
-    let is_unsure = |response: &Response| matches!(response.result, Err(RequestError::Timeout { mutation: true, .. }));
+    let is_unsure = |response: &Response| {
+        response.result.as_ref().is_err_and(|error| error.is_unanswered() && error.outcome() == Outcome::Unknown)
+    };
     for (late, other) in [(true, 0), (false, 0), (false, 2)] {
         let mut cluster = Cluster::in_sync(3).with_rivals(&[1, 2]);
         cluster.lagging = Some(1);

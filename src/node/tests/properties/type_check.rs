@@ -2,7 +2,8 @@
 
 use super::Cluster;
 use crate::data::decimal::Decimal;
-use crate::data::op::{Condition, DeadlineCondition, Kind, Op, Reply, Request, RequestError, Response, SetExpiry};
+use crate::data::op::{Condition, DeadlineCondition, Op, Reply, Request, RequestError, Response, SetExpiry};
+use crate::data::types::Type;
 
 fn set(value: &'static str, condition: Condition, old: bool) -> Op {
     Op::Set { value: value.into(), condition, expiry: SetExpiry::Never, old }
@@ -41,7 +42,7 @@ fn a_set_that_the_coordinator_missed_is_not_treated_as_absent() {
         cluster.pass(5);
         for at in [away, other] {
             assert_eq!(cluster.ask(at, Op::SetMembers).result, Ok(Reply::Members(vec!["a".into()])));
-            assert_eq!(cluster.ask(at, Op::Kinds).result, Ok(Reply::Kinds(vec![Kind::Set])));
+            assert_eq!(cluster.ask(at, Op::Kinds).result, Ok(Reply::Kinds(vec![Type::Set])));
         }
     });
 }
@@ -54,7 +55,7 @@ fn a_string_replaces_a_whole_set_that_the_coordinator_missed() {
         assert_eq!(cluster.ask(away, set("v", Condition::Present, false)).result, Ok(Reply::Bool(true)));
         cluster.pass(5);
         for at in [away, other] {
-            assert_eq!(cluster.ask(at, Op::Kinds).result, Ok(Reply::Kinds(vec![Kind::String])));
+            assert_eq!(cluster.ask(at, Op::Kinds).result, Ok(Reply::Kinds(vec![Type::String])));
         }
     });
 }
@@ -125,7 +126,7 @@ fn a_request_may_opt_into_mixing_types() {
     assert_eq!(cluster.ask(0, add("a")).result, Err(RequestError::WrongType));
     assert_eq!(mix_types(&mut cluster, 0, add("a")).result, Ok(Reply::Integer(1)));
     cluster.pass(3);
-    assert_eq!(cluster.ask(2, Op::Kinds).result, Ok(Reply::Kinds(vec![Kind::String, Kind::Set])));
+    assert_eq!(cluster.ask(2, Op::Kinds).result, Ok(Reply::Kinds(vec![Type::String, Type::Set])));
     assert_eq!(cluster.ask(2, Op::Get).result, Ok(Reply::Value(Some("v".into()))));
     assert_eq!(mix_types(&mut cluster, 1, set("w", Condition::Always, false)).result, Ok(Reply::Bool(true)));
     cluster.pass(3);

@@ -15,7 +15,7 @@ use super::needs::{Handling, OwnRows, Placement, PreRead};
 use super::walk::{Walk, WalkLimits};
 use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_count, distinct};
 use crate::data::extended::Access;
-use crate::data::failure::{Failure, Invalid};
+use crate::data::failure::Invalid;
 use crate::data::mutation::Effect;
 use crate::data::object::Object;
 use crate::data::op::{Reply, RequestError};
@@ -81,7 +81,7 @@ impl DataType for GroupOp {
 
     /// Plans an `XACK`. Every other write has a walk, because rows alone do not show a causal context.
     fn plan(&self, out: &mut Mutations, &Facts { object, wall_ms, .. }: &Facts) -> Result<Reply, RequestError> {
-        let Action::Ack { ids } = &self.action else { return Err(Failure::Invalid(Invalid::Malformed).into()) };
+        let Action::Ack { ids } = &self.action else { return Err(Invalid::Malformed.into()) };
         let section = Section::pending(&self.group);
         let is_live = |path: &Path| object.rows.get(path).is_some_and(|row| object.register_in(row, wall_ms).is_some());
         if !is_live(&Section::GROUPS.path(&self.group)) {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::imported_fields;
 use super::selection::Selection;
 use crate::data::collect::CollectTree;
-use crate::data::failure::{Failure, Invalid};
+use crate::data::failure::Invalid;
 use crate::data::id::OpId;
 use crate::data::list::{self, Element, End, ListOp};
 use crate::data::object::Object;
@@ -71,8 +71,7 @@ impl Selection {
                 write_fields(out, facts, imported_fields(*first).zip(values.iter().cloned()).collect_tree());
             }
             (ListOp::Insert { before, value, .. }, Some(pivot)) => {
-                let id =
-                    self.id_beside(pivot, *before, facts.object, op_id).ok_or(Failure::Invalid(Invalid::NoPlace))?;
+                let id = self.id_beside(pivot, *before, facts.object, op_id).ok_or(Invalid::NoPlace)?;
                 write_fields(out, facts, BTreeMap::from([(Type::List.field(&id), value.clone())]));
             }
             (ListOp::Set { value, .. }, Some(id)) => {
@@ -80,7 +79,7 @@ impl Selection {
             }
             (ListOp::Set { .. }, None) => {
                 let mistake = if self.length == 0 { Invalid::NoSuchKey } else { Invalid::IndexOutOfRange };
-                return Err(Failure::Invalid(mistake).into());
+                return Err(mistake.into());
             }
             (
                 ListOp::Pop { .. }

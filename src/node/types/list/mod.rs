@@ -14,7 +14,7 @@ use super::needs::{Handling, OwnRows, Placement, PreRead};
 use super::walk::{Walk, WalkLimits};
 use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_count, check_sizes};
 use crate::data::extended::Access;
-use crate::data::failure::{Failure, Invalid};
+use crate::data::failure::Invalid;
 use crate::data::list::{self, End, ListOp};
 use crate::data::object::Object;
 use crate::data::op::{Reply, RequestError};
@@ -41,7 +41,7 @@ impl DataType for ListOp {
     }
 
     fn check(&self, options: &ShardOptions) -> Result<(), RequestError> {
-        let malformed = || Err(Failure::Invalid(Invalid::Malformed).into());
+        let malformed = || Err(Invalid::Malformed.into());
         match self {
             Self::Positions { rank: 0, .. } => malformed(),
             Self::Import { first, .. } if i64::try_from(*first).is_err() => malformed(),

@@ -17,7 +17,7 @@ use super::walk::{Walk, WalkLimits};
 use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_count, check_sizes, distinct, page};
 use crate::data::collect::CollectTree;
 use crate::data::decimal::Decimal;
-use crate::data::failure::{Failure, Invalid};
+use crate::data::failure::Invalid;
 use crate::data::object::Object;
 use crate::data::op::{Condition, Reply, RequestError};
 use crate::data::path::place_order;
@@ -63,7 +63,7 @@ impl DataType for SortedOp {
         check_sizes([size], options)?;
         if size > MEMBER_BYTES_MAX {
             let (size, limit) = (size as u64, MEMBER_BYTES_MAX as u64);
-            return Err(Failure::Invalid(Invalid::MemberTooLarge { size, limit }).into());
+            return Err(Invalid::MemberTooLarge { size, limit }.into());
         }
         match self {
             Self::Add { members, rule: ScoreRule::ALWAYS, .. } => {
@@ -215,7 +215,7 @@ fn increment(
     let new = counted.and_then(|(_, sum)| sorted::score_with(object, &field, Some(sum), wall_ms));
     let new = new.unwrap_or(old.unwrap_or(0.0) + by);
     if new.is_nan() && (ScoreRule { change: ScoreChange::Any, ..rule }).allows(old, new) {
-        return Err(Failure::Invalid(Invalid::NanScore).into());
+        return Err(Invalid::NanScore.into());
     }
     if !rule.allows(old, new) {
         return Ok(None);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::select::{Selected, TRIM_STEP, select};
 use super::walk::{Listed, Query, Read, Steps};
 use crate::data::collect::CollectTree;
-use crate::data::failure::{Failure, Invalid};
+use crate::data::failure::Invalid;
 use crate::data::id::Incarnation;
 use crate::data::mutation::Effect;
 use crate::data::object::Object;
@@ -121,7 +121,7 @@ impl Steps for StreamOp {
                 let head = gone.last().map(|id| Head { max_deleted_id: head.max_deleted_id.max(*id), ..head });
                 return Ok(remove(out, facts, &Vec::from_iter(gone.into_iter().map(StreamId::to_bytes)), head));
             }
-            Self::SetId { .. } if stored.is_none() => return Err(Failure::Invalid(Invalid::NoSuchKey).into()),
+            Self::SetId { .. } if stored.is_none() => return Err(Invalid::NoSuchKey.into()),
             &Self::SetId { last_id, entries_added, max_deleted_id } => {
                 if last_id < head.max_deleted_id {
                     return Err(StreamError::BelowDeleted.into());

@@ -11,7 +11,7 @@ use super::needs::{Handling, OwnRows, Placement, PreRead};
 use super::walk::{Walk, WalkLimits};
 use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_count, check_sizes};
 use crate::data::extended::Access;
-use crate::data::failure::{Failure, Invalid};
+use crate::data::failure::Invalid;
 use crate::data::object::Object;
 use crate::data::op::{Reply, RequestError};
 use crate::data::section::Section;
@@ -42,7 +42,7 @@ impl DataType for StreamOp {
                 check_sizes(entries.iter().map(|entry| entry.value.len()), options)?;
                 check_count(entries.iter(), options.message_bytes_max)
             }
-            Self::Add { .. } | Self::Import { .. } => Err(Failure::Invalid(Invalid::Malformed).into()),
+            Self::Add { .. } | Self::Import { .. } => Err(Invalid::Malformed.into()),
             Self::Delete { ids } => check_count(ids.iter(), options.message_bytes_max),
             _ => Ok(()),
         }
