@@ -13,7 +13,7 @@ use tidewater::data::id::{Dot, Incarnation, Namespace, NodeId, OpId, Partition, 
 use tidewater::data::mutation::{Basis, Delta, Effect, Entry, Mutation};
 use tidewater::data::op::{Key, Outcome};
 use tidewater::data::path::{Component, Path};
-use tidewater::data::row::{Birth, Deadline, Floor, Life, Put, Register, Retried, Row, Sibling, Tally};
+use tidewater::data::row::{AddTag, Deadline, Generation, Put, Register, ResetBaseline, Retried, Row, Sibling, Tally};
 use tidewater::node::replica::LogEntry;
 use tidewater::node::replica::recent_ops::Known;
 use tidewater::ring::layout::{Layout, Member};
@@ -50,8 +50,8 @@ fn every_stored_type_keeps_its_bytes() {
     }
     let types = round_trips! {
         Hlc Stamp Decimal NodeId Incarnation StoreId Dot Partition Namespace OpId Effect Mutation Delta Basis Entry Key
-        Component Path Life Register Birth Sibling Tally Floor Retried Deadline Row Put LogEntry Known Layout Member
-        Outcome Fence
+        Component Path Generation Register AddTag Sibling Tally ResetBaseline Retried Deadline Row Put LogEntry
+        Known Layout Member Outcome Fence
     };
     let samples = read("encodings.txt");
     for name in types.keys() {
@@ -110,7 +110,7 @@ fn row_keys_digests_frames_and_datagrams_keep_their_bytes() {
     let mut record = |name: &str, bytes: &[u8]| writeln!(actual, "{name} {}", to_hex(bytes)).unwrap();
 
     let key = Key { namespace: Namespace(3), bytes: "key".into() };
-    let (generation, op_id) = (Life(4), OpId::new(1_700_000_000_000, [6; 10]));
+    let (generation, op_id) = (Generation(4), OpId::new(1_700_000_000_000, [6; 10]));
     let paths = [
         Path::new(Component::Register, ""),
         Path::deadline(generation),

@@ -75,7 +75,7 @@ fn check_offloading(is_up: bool) {
             now.wall_ms += 2_000;
         }
         let answers = if turn % 20 == 0 { std::mem::take(&mut acks) } else { Vec::new() };
-        let frames = node.run_batch(now, Vec::new(), std::mem::take(&mut acks)).unwrap().frames;
+        let frames = node.run_batch(now, Vec::new(), answers).unwrap().frames;
         let said = frames.into_iter().flat_map(|frame| std::iter::repeat(frame.to).zip(frame.into_messages()));
         let mut keys = BTreeSet::new();
         for (to, PeerMessage { partition, body }) in said {
