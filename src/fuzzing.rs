@@ -2,8 +2,6 @@
 //!
 //! Each function accepts any input, and panics only if it has found a bug.
 
-use std::fmt::Debug;
-
 use bytes::BytesMut;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -19,7 +17,6 @@ use crate::data::row::Row;
 use crate::node::membership::{Membership, SwimOptions};
 use crate::records::record::Record;
 use crate::transfer::from_redis::hyperloglog;
-use crate::wire::carriers::op::Decoded;
 use crate::wire::client::{ClientFrame, ServerFrame};
 use crate::wire::codec;
 use crate::wire::frame::FrameReader;
@@ -67,10 +64,10 @@ pub fn frames(input: &[u8]) {
     assert_eq!(split(usize::MAX), split(3));
 }
 
-/// Decodes every kind of message, with the operations and log pages that messages contain in encoded form.
+/// Decodes every kind of message, and unpacks the pages of the log.
 pub fn messages(input: &[u8]) {
     if let Some(ClientFrame::Request { request, .. }) = decode_stably::<ClientFrame>(input) {
-        let _ = (Decoded::open(&request.op), request.op.payload_bytes());
+        let _ = (request.check_form(), request.payload_bytes());
     }
     decode_stably::<ServerFrame>(input);
     if let Some(Body::PullReply { entries, .. }) = decode_stably::<Body>(input) {
@@ -123,9 +120,14 @@ pub fn acl(input: &[u8]) {
 }
 
 /// Decodes a value. If that succeeds, encoding the value must give bytes that decode to the same value.
-fn decode_stably<T: Serialize + DeserializeOwned + PartialEq + Debug>(input: &[u8]) -> Option<T> {
+fn decode_stably<T: Serialize + DeserializeOwned>(input: &[u8]) -> Option<T> {
     let value: T = codec::decode_message(input, BYTES_MAX).ok()?;
-    assert_eq!(codec::decode_message::<T>(&codec::encode_message(&value), 2 * BYTES_MAX).as_ref(), Ok(&value));
+    // The encodings are compared, because a score may be NaN, which does not equal itself.
+    let encoded = codec::encode_message(&value);
+    assert_eq!(
+        codec::decode_message::<T>(&encoded, 2 * BYTES_MAX).map(|again| codec::encode_message(&again)),
+        Ok(encoded)
+    );
     Some(value)
 }
 

@@ -252,19 +252,15 @@ fn only_the_clock_modules_read_time_and_randomness() {
     check(violations);
 }
 
+/// The operation of a request with a bundle is a read without a payload, whatever the bundle's commands do.
 #[test]
-fn only_the_carriers_know_how_an_operation_is_carried() {
-    let may_know = |source: &Source| {
-        source.is_test() || source.name.starts_with("wire/carriers/") || source.layer() == Some("data")
-    };
+fn a_request_is_not_judged_by_its_operation_alone() {
     let mut violations = Vec::new();
-    for source in sources().iter().filter(|source| !may_know(source)) {
+    for source in sources().iter().filter(|source| !source.is_test()) {
         for (at, line) in source.code() {
-            for word in ["Extended", "TypedOp", "Envelope::open"].into_iter().filter(|word| contains_word(line, word)) {
-                violations.push(format!(
-                    "src/{}:{at}: {word} is used outside wire/carriers; work with the decoded Operation",
-                    source.name
-                ));
+            let methods = ["is_read", "only_removes", "asks_for_room", "payload_bytes"];
+            for method in methods.into_iter().filter(|method| line.contains(&format!("request.op.{method}()"))) {
+                violations.push(format!("src/{}:{at}: this ignores a bundle; use request.{method}()", source.name));
             }
         }
     }

@@ -17,7 +17,7 @@ use crate::data::op::Reply;
 
 pub(super) async fn run(verb: ListVerb, namespace: Namespace, terms: TermsArgs) -> Result<ExitCode, CliError> {
     let (key, request, operation) = plan(verb);
-    run_one(&request, namespace, terms, &key, operation.clone().into_op(), |reply| describe(&operation, reply)).await
+    run_one(&request, namespace, terms, &key, operation.clone().into(), |reply| describe(&operation, reply)).await
 }
 
 /// Returns the key, the flags and the operation of a subcommand.

@@ -404,7 +404,7 @@ impl Link {
             expires_after = Duration::from_micros(request.timeout_us);
             if limits.failover == Failover::AfterLease {
                 let compared = terms.as_ref().and_then(|terms| terms.if_equal.as_ref());
-                let bytes = request.key.bytes.len() + request.op.payload_bytes() + compared.map_or(0, Bytes::len);
+                let bytes = request.key.bytes.len() + request.payload_bytes() + compared.map_or(0, Bytes::len);
                 lease = self.lease(number, age_us, bytes, limits.longest);
                 *lease_us = lease.map(|(lease, _)| lease.lease_us());
             }

@@ -16,7 +16,7 @@ impl Client {
         elements: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Answer<i64>, ClientError> {
         let op = ListOp::Push { end, values: list(elements), if_exists: false };
-        integer(self.request(key, op.into_op()).await?)
+        integer(self.request(key, op.into()).await?)
     }
 
     /// Removes up to `count` elements from one end, and returns them with the outermost first. Unless the call is
@@ -27,12 +27,12 @@ impl Client {
         end: End,
         count: u64,
     ) -> Result<Answer<Vec<Bytes>>, ClientError> {
-        elements(self.request(key, ListOp::Pop { end, count }.into_op()).await?)
+        elements(self.request(key, ListOp::Pop { end, count }.into()).await?)
     }
 
     /// Returns the number of elements in a list.
     pub async fn list_length(&self, key: impl AsRef<[u8]>) -> Result<Answer<i64>, ClientError> {
-        integer(self.request(key, ListOp::Length.into_op()).await?)
+        integer(self.request(key, ListOp::Length.into()).await?)
     }
 
     /// Returns the elements from `start` to `stop`, both included. Index 0 is the first element, and -1 the last. The
@@ -43,7 +43,7 @@ impl Client {
         start: i64,
         stop: i64,
     ) -> Result<Answer<Vec<Bytes>>, ClientError> {
-        elements(self.request(key, ListOp::Range { start, stop }.into_op()).await?)
+        elements(self.request(key, ListOp::Range { start, stop }.into()).await?)
     }
 
     /// Returns up to `limit` elements or about 1 MiB, reading away from the end `from`. `after` is `None` for the first
@@ -55,7 +55,7 @@ impl Client {
         after: Option<Bytes>,
         limit: u32,
     ) -> Result<Answer<ListPage>, ClientError> {
-        let answer = self.request(key, ListOp::Page { from, after, skip: 0, limit }.into_op()).await?;
+        let answer = self.request(key, ListOp::Page { from, after, skip: 0, limit }.into()).await?;
         decode(answer, "a page of elements", |reply| {
             let (elements, next) = page_of(reply)?;
             Some(ListPage { elements: elements.into_iter().map(|element| element.value).collect(), next })
@@ -69,7 +69,7 @@ impl Client {
         element: impl AsRef<[u8]>,
     ) -> Result<Answer<Option<u64>>, ClientError> {
         let op = ListOp::Positions { value: copy(element), rank: 1, count: 1, max_len: 0 };
-        decode(self.request(key, op.into_op()).await?, "an index", |reply| Some(positions_of(reply)?.pop()))
+        decode(self.request(key, op.into()).await?, "an index", |reply| Some(positions_of(reply)?.pop()))
     }
 
     /// Replaces the element at `index`, which counts from the right if it is negative. Fails if there is no such element.
@@ -79,7 +79,7 @@ impl Client {
         index: i64,
         element: impl AsRef<[u8]>,
     ) -> Result<Answer<()>, ClientError> {
-        Ok(self.request(key, ListOp::Set { index, value: copy(element) }.into_op()).await?.map(drop))
+        Ok(self.request(key, ListOp::Set { index, value: copy(element) }.into()).await?.map(drop))
     }
 
     /// Inserts `element` on one `side` of the first element that equals `pivot`. Returns false if there is none.
@@ -91,7 +91,7 @@ impl Client {
         element: impl AsRef<[u8]>,
     ) -> Result<Answer<bool>, ClientError> {
         let op = ListOp::Insert { before: side == End::Left, pivot: copy(pivot), value: copy(element) };
-        Ok(integer(self.request(key, op.into_op()).await?)?.map(|length| length > 0))
+        Ok(integer(self.request(key, op.into()).await?)?.map(|length| length > 0))
     }
 
     /// Removes the first `count` elements that equal `element`, the last `-count`, or all for 0. Returns their number.
@@ -101,12 +101,12 @@ impl Client {
         count: i64,
         element: impl AsRef<[u8]>,
     ) -> Result<Answer<i64>, ClientError> {
-        integer(self.request(key, ListOp::Remove { count, value: copy(element) }.into_op()).await?)
+        integer(self.request(key, ListOp::Remove { count, value: copy(element) }.into()).await?)
     }
 
     /// Keeps only the elements that [`Client::list_range`] would return.
     pub async fn trim_list(&self, key: impl AsRef<[u8]>, start: i64, stop: i64) -> Result<Answer<()>, ClientError> {
-        Ok(self.request(key, ListOp::Trim { start, stop }.into_op()).await?.map(drop))
+        Ok(self.request(key, ListOp::Trim { start, stop }.into()).await?.map(drop))
     }
 }
 

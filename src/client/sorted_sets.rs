@@ -20,7 +20,7 @@ impl Client {
     ) -> Result<Answer<i64>, ClientError> {
         let members = members.into_iter().map(|(member, score)| (copy(member), score)).collect();
         let op = SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false };
-        integer(self.request(key, op.into_op()).await?)
+        integer(self.request(key, op.into()).await?)
     }
 
     /// Writes the scores that `rule` allows. Returns the number of members that are new or have a new score. The rule
@@ -32,7 +32,7 @@ impl Client {
         rule: ScoreRule,
     ) -> Result<Answer<i64>, ClientError> {
         let members = members.into_iter().map(|(member, score)| (copy(member), score)).collect();
-        integer(self.request(key, SortedOp::Add { members, rule, counts_changes: true }.into_op()).await?)
+        integer(self.request(key, SortedOp::Add { members, rule, counts_changes: true }.into()).await?)
     }
 
     /// Adds `by` to a member's score; an absent member starts at 0. Returns the new score as the coordinator sees it,
@@ -44,7 +44,7 @@ impl Client {
         by: f64,
     ) -> Result<Answer<f64>, ClientError> {
         let op = SortedOp::Increment { member: copy(member), by, rule: ScoreRule::ALWAYS };
-        decode(self.request(key, op.into_op()).await?, "a score", |reply| sorted::scores_of(reply)?.pop()?)
+        decode(self.request(key, op.into()).await?, "a score", |reply| sorted::scores_of(reply)?.pop()?)
     }
 
     /// Removes members from a sorted set; a concurrent add wins. Returns the number of members that were present.
@@ -53,7 +53,7 @@ impl Client {
         key: impl AsRef<[u8]>,
         members: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Answer<i64>, ClientError> {
-        integer(self.request(key, SortedOp::Remove { members: list(members) }.into_op()).await?)
+        integer(self.request(key, SortedOp::Remove { members: list(members) }.into()).await?)
     }
 
     /// Returns the score of each of `members` in order, or `None` for a member that is absent.
@@ -63,7 +63,7 @@ impl Client {
         members: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Answer<Vec<Option<f64>>>, ClientError> {
         let op = SortedOp::Scores { members: list(members) };
-        decode(self.request(key, op.into_op()).await?, "scores", sorted::scores_of)
+        decode(self.request(key, op.into()).await?, "scores", sorted::scores_of)
     }
 
     /// Returns the selected members with their scores, at most 100,000. The cost depends on the number of members that
@@ -73,7 +73,7 @@ impl Client {
         key: impl AsRef<[u8]>,
         selection: Selection,
     ) -> Result<Answer<Vec<Scored>>, ClientError> {
-        decode(self.request(key, SortedOp::Range { selection }.into_op()).await?, "members", sorted::members_of)
+        decode(self.request(key, SortedOp::Range { selection }.into()).await?, "members", sorted::members_of)
     }
 
     /// Removes the selected members and returns them. Both sides of a partition may remove the same member.
@@ -83,12 +83,12 @@ impl Client {
         selection: Selection,
     ) -> Result<Answer<Vec<Scored>>, ClientError> {
         let op = SortedOp::RemoveRange { selection, returns: true };
-        decode(self.request(key, op.into_op()).await?, "members", sorted::members_of)
+        decode(self.request(key, op.into()).await?, "members", sorted::members_of)
     }
 
     /// Returns the number of members in `range`. The cost grows with that number.
     pub async fn sorted_count(&self, key: impl AsRef<[u8]>, range: Range) -> Result<Answer<i64>, ClientError> {
-        integer(self.request(key, SortedOp::Count { range }.into_op()).await?)
+        integer(self.request(key, SortedOp::Count { range }.into()).await?)
     }
 
     /// Returns a member's rank and score, or `None` if the member is absent. Rank 0 has the lowest score, or the
@@ -100,7 +100,7 @@ impl Client {
         reverse: bool,
     ) -> Result<Answer<Option<(u64, f64)>>, ClientError> {
         let op = SortedOp::Rank { member: copy(member), reverse };
-        decode(self.request(key, op.into_op()).await?, "a rank", sorted::rank_of)
+        decode(self.request(key, op.into()).await?, "a rank", sorted::rank_of)
     }
 
     /// Returns one page of about `limit` members in no particular order, like [`Client::set_page`].
@@ -110,7 +110,7 @@ impl Client {
         from: u64,
         limit: u32,
     ) -> Result<Answer<Page<Scored>>, ClientError> {
-        let answer = self.request(key, SortedOp::Page { from, limit }.into_op()).await?;
+        let answer = self.request(key, SortedOp::Page { from, limit }.into()).await?;
         decode(answer, "a page of members", |reply| sorted::page_of(reply).map(|(items, next)| Page { items, next }))
     }
 
@@ -130,17 +130,17 @@ impl Client {
         key: impl AsRef<[u8]>,
         sketch: &Sketch,
     ) -> Result<Answer<bool>, ClientError> {
-        boolean(self.request(key, SketchOp::Merge(sketch.clone()).into_op()).await?)
+        boolean(self.request(key, SketchOp::Merge(sketch.clone()).into()).await?)
     }
 
     /// Estimates the number of distinct elements that were added to a HyperLogLog.
     pub async fn count_distinct(&self, key: impl AsRef<[u8]>) -> Result<Answer<i64>, ClientError> {
-        integer(self.request(key, SketchOp::Count.into_op()).await?)
+        integer(self.request(key, SketchOp::Count.into()).await?)
     }
 
     /// Returns the registers of a HyperLogLog, or `None` if the key does not exist.
     pub async fn hyperloglog(&self, key: impl AsRef<[u8]>) -> Result<Answer<Option<Sketch>>, ClientError> {
-        decode(self.request(key, SketchOp::Registers.into_op()).await?, "registers", |reply| match reply {
+        decode(self.request(key, SketchOp::Registers.into()).await?, "registers", |reply| match reply {
             Reply::Value(None) => Some(None),
             reply => Sketch::of_reply(reply).map(Some),
         })

@@ -96,7 +96,7 @@ impl Client {
 
     /// Runs a request with this client's terms, and passes its proof to the session and to a caller that wants it.
     pub(super) async fn call(&self, request: &mut Request, timeout: Duration) -> Result<Success, ClientError> {
-        let is_read = request.op.is_read();
+        let is_read = request.is_read();
         let terms = ClientTerms {
             serial: self.settings.serial.filter(|is_serial| *is_serial || is_read),
             max_age_ms: self.settings.max_age_ms.filter(|_| is_read),

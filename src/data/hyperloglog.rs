@@ -11,9 +11,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::extended::Access;
 use super::object::Object;
-use super::op::Reply;
+use super::op::{Access, Reply};
 use super::path::{Component, Path};
 use super::row::Row;
 use super::types::Type;

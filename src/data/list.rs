@@ -11,10 +11,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::extended::Access;
 use super::id::OpId;
 use super::object::Object;
-use super::op::Reply;
+use super::op::{Access, Reply};
 use super::path::{Component, Path};
 use super::types::Type;
 

@@ -19,6 +19,7 @@
 #![warn(missing_docs)]
 
 pub(crate) mod acl;
+pub(crate) mod bundle;
 pub(crate) mod choices;
 pub mod clock;
 mod closing;
@@ -26,7 +27,6 @@ pub(crate) mod collect;
 pub mod consistency;
 pub mod context;
 pub mod decimal;
-pub(crate) mod extended;
 pub(crate) mod failure;
 pub(crate) mod flush;
 pub(crate) mod glob;
@@ -57,3 +57,4 @@ pub(crate) mod stream_group;
 pub mod terms;
 pub mod token;
 pub mod types;
+pub(crate) mod unit;

@@ -3,17 +3,28 @@
 //! An [`Op`] acts on a single key, so a command over several keys becomes several requests. The RESP, QUIC and HTTP
 //! frontends translate their protocols to and from these types.
 
+use std::mem::{Discriminant, discriminant};
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::bundle::{Bundle, Verdict, outermost_verdict};
 use super::consistency::{Consistency, Level, Receipt};
 use super::decimal::Decimal;
-use super::extended::{self, Access, Extended};
 pub use super::failure::{Busy, Invalid, Overload};
+use super::flush::FlushOp;
+use super::hyperloglog::SketchOp;
 use super::id::{Namespace, NodeId, OpId, Partition};
+use super::list::ListOp;
+use super::sorted::SortedOp;
+use super::step::{StepOp, StepRole};
 pub use super::stream::StreamError;
+use super::stream::{Head, Info, StreamOp};
+use super::stream_group::{GroupOp, GroupReply};
 pub use super::types::Type;
+use super::unit::Action;
 
 /// A key in a namespace.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -71,6 +82,8 @@ pub enum DeadlineCondition {
 
 /// An operation on one key. Each variant names the [`Reply`] that it returns.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+#[allow(private_interfaces, reason = "the hidden variants are not part of the public API")]
 pub enum Op {
     // Any type.
     /// Returns the key's type as [`Reply::Kind`].
@@ -247,7 +260,68 @@ pub enum Op {
     },
     /// Removes all of the key except set members and hash fields. Returns [`Reply::Bool`]: true if a value was removed.
     DeleteRest,
+
+    // The operations that the client's typed methods and the frontends build. The large ones are boxed to keep `Op` small.
+    #[doc(hidden)]
+    Sorted(Box<SortedOp>),
+    #[doc(hidden)]
+    HyperLogLog(SketchOp),
+    #[doc(hidden)]
+    List(ListOp),
+    #[doc(hidden)]
+    Stream(Box<StreamOp>),
+    #[doc(hidden)]
+    Group(Box<GroupOp>),
+    #[doc(hidden)]
+    Flush(FlushOp),
+    #[doc(hidden)]
+    Step(StepOp),
+    /// Ends a deletion whose earlier steps have removed entries. It acts like `DeleteRest`, but always replies true,
+    /// because a retry of the whole deletion gets this step's stored reply.
+    #[doc(hidden)]
+    FinishDelete,
+    /// Like `SetLength`, but replies with no value if it would have to read more than one page.
+    #[doc(hidden)]
+    SetQuickLength,
+    /// Like `HashLength`, but replies with no value if it would have to read more than one page.
+    #[doc(hidden)]
+    HashQuickLength,
 }
+
+/// Implements `From` for the operations that have a type of their own.
+macro_rules! op_from {
+    ($($variant:ident($operation:ty)),+) => {$(
+        impl From<$operation> for Op {
+            fn from(op: $operation) -> Self {
+                Self::$variant(op.into())
+            }
+        }
+    )+};
+}
+
+op_from!(
+    Sorted(SortedOp),
+    HyperLogLog(SketchOp),
+    List(ListOp),
+    Stream(StreamOp),
+    Group(GroupOp),
+    Flush(FlushOp),
+    Step(StepOp)
+);
+
+/// What an operation may do to its key.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Access {
+    /// The operation never modifies the key.
+    Read,
+    /// The operation removes data and never adds any.
+    Remove,
+    /// The operation may add data.
+    Write,
+}
+
+/// The reads of one key that have the same class probably have replies of the same size.
+pub(crate) type SizeClass = Option<Discriminant<Op>>;
 
 impl Op {
     /// Returns the expiry that the operation sets, in Unix milliseconds.
@@ -260,76 +334,95 @@ impl Op {
         }
     }
 
+    pub(crate) fn access(&self) -> Access {
+        match self {
+            Op::Kind
+            | Op::Kinds
+            | Op::Exists
+            | Op::Deadline
+            | Op::Get
+            | Op::SetMembers
+            | Op::SetPage { .. }
+            | Op::SetContains { .. }
+            | Op::SetLength
+            | Op::SetQuickLength
+            | Op::SetPick { remove: false, .. }
+            | Op::HashGet { .. }
+            | Op::HashAll
+            | Op::HashPage { .. }
+            | Op::HashLength
+            | Op::HashQuickLength
+            | Op::SiblingsGet
+            | Op::FlagGet => Access::Read,
+            Op::Delete
+            | Op::GetDelete
+            | Op::SetRemove { .. }
+            | Op::SetPick { remove: true, .. }
+            | Op::HashRemove { .. }
+            | Op::SetPageRemove { .. }
+            | Op::HashPageRemove { .. }
+            | Op::DeleteRest
+            | Op::FinishDelete
+            | Op::Flush(_)
+            | Op::Step(_) => Access::Remove,
+            Op::SetDeadline { .. }
+            | Op::Set { .. }
+            | Op::GetExpire { .. }
+            | Op::Append { .. }
+            | Op::Increment { .. }
+            | Op::SetAdd { .. }
+            | Op::HashSet { .. }
+            | Op::HashIncrement { .. }
+            | Op::SiblingsPut { .. }
+            | Op::FlagSet { .. } => Access::Write,
+            Op::Sorted(op) => op.access(),
+            Op::HyperLogLog(op) => op.access(),
+            Op::List(op) => op.access(),
+            Op::Stream(op) => op.access(),
+            Op::Group(op) => op.access(),
+        }
+    }
+
     /// Returns true if the operation never modifies the key.
     pub fn is_read(&self) -> bool {
-        if let Some(extended) = Extended::of(self) {
-            return extended.access == Access::Read;
-        }
-        matches!(
-            self,
-            Op::Kind
-                | Op::Kinds
-                | Op::Exists
-                | Op::Deadline
-                | Op::Get
-                | Op::SetMembers
-                | Op::SetPage { .. }
-                | Op::SetContains { .. }
-                | Op::SetLength
-                | Op::SetPick { remove: false, .. }
-                | Op::HashGet { .. }
-                | Op::HashAll
-                | Op::HashPage { .. }
-                | Op::HashLength
-                | Op::SiblingsGet
-                | Op::FlagGet
-        )
+        self.access() == Access::Read
     }
 
     /// Returns true if the operation removes data and never adds any.
     pub fn only_removes(&self) -> bool {
-        if let Some(extended) = Extended::of(self) {
-            return extended.access == Access::Remove;
-        }
-        matches!(
-            self,
-            Op::Delete
-                | Op::GetDelete
-                | Op::SetRemove { .. }
-                | Op::SetPick { remove: true, .. }
-                | Op::HashRemove { .. }
-                | Op::SetPageRemove { .. }
-                | Op::HashPageRemove { .. }
-                | Op::DeleteRest
-        )
+        self.access() == Access::Remove
     }
 
-    /// Returns the total size in bytes of the values, members and fields that the operation carries.
-    pub fn payload_bytes(&self) -> usize {
-        if let Some(extended) = Extended::of(self) {
-            return extended.payload.len();
+    /// Returns true for an operation on a sorted set, a HyperLogLog, a list or a stream.
+    pub(crate) fn has_typed_operation(&self) -> bool {
+        matches!(self, Op::Sorted(_) | Op::HyperLogLog(_) | Op::List(_) | Op::Stream(_) | Op::Group(_))
+    }
+
+    /// Returns the part of the operation that all attempts of one write have in common.
+    ///
+    /// For example, each attempt of `SET k v EX 10` computes another expiry, and each attempt of `SPOP` draws another seed.
+    /// A delete may also run in pages.
+    pub(crate) fn common_to_attempts(&self) -> Op {
+        let mut op = self.clone();
+        op.expiry_mut().into_iter().for_each(|at_ms| *at_ms = 0);
+        match &mut op {
+            Op::SetPick { seed, .. } => *seed = 0,
+            Op::DeleteRest | Op::FinishDelete | Op::Step(StepOp::RemoveLast { .. }) => return Op::Delete,
+            _ => {}
         }
-        match self {
-            Op::Set { value, .. } | Op::Append { value } | Op::SiblingsPut { value, .. } => value.len(),
-            Op::SetAdd { members } | Op::SetRemove { members } | Op::SetContains { members } => {
-                members.iter().map(Bytes::len).sum()
-            }
-            Op::HashSet { fields, .. } => fields.iter().map(|(field, value)| field.len() + value.len()).sum(),
-            Op::HashGet { fields } | Op::HashRemove { fields } => fields.iter().map(Bytes::len).sum(),
-            Op::HashIncrement { field, .. } => field.len(),
-            _ => 0,
-        }
+        op
     }
 
     /// Returns true if the operation must be rejected when disk space is low. Removals are always allowed, because they
     /// are how an operator frees space.
     pub fn asks_for_room(&self) -> bool {
-        !self.is_read() && !self.only_removes()
+        self.access() == Access::Write
     }
 }
 
 /// A request as a frontend (the RESP, QUIC or HTTP server) submits it to the coordinator.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[allow(private_interfaces, reason = "the hidden fields are not part of the public API")]
 pub struct Request {
     /// The key to operate on.
     pub key: Key,
@@ -356,6 +449,11 @@ pub struct Request {
     /// Allows mixed types: the write neither fails with `WrongType` nor replaces values of other types. Import uses
     /// this to restore a key that concurrent writes left holding several types.
     pub mixes: bool,
+    /// The step of a transaction or script that the request performs. Only a node's own frontends may set it.
+    #[doc(hidden)]
+    pub action: Option<Arc<Action>>,
+    #[doc(hidden)]
+    pub step_role: Option<StepRole>,
 }
 
 impl Request {
@@ -372,12 +470,78 @@ impl Request {
             remember: false,
             alike: false,
             mixes: false,
+            action: None,
+            step_role: None,
         }
+    }
+
+    pub(crate) fn with_action(self, action: Action) -> Self {
+        Self { action: Some(Arc::new(action)), ..self }
+    }
+
+    /// Returns true if the request has neither an action nor a step role, so that its operation describes it.
+    #[inline]
+    pub(crate) fn is_plain(&self) -> bool {
+        self.action.is_none() && self.step_role.is_none()
+    }
+
+    #[inline]
+    pub(crate) fn bundle(&self) -> Option<&Bundle> {
+        if let Action::Bundle(bundle) = self.action.as_deref()? { Some(bundle) } else { None }
+    }
+
+    /// Returns the access of the request's bundle, or else that of its operation.
+    #[inline]
+    fn access(&self) -> Access {
+        self.bundle().map_or_else(|| self.op.access(), Bundle::access)
+    }
+
+    /// Returns true if the request modifies no key. Unlike [`Op::is_read`], this also covers the commands of a bundle.
+    #[inline]
+    pub fn is_read(&self) -> bool {
+        self.access() == Access::Read
+    }
+
+    /// Like [`Op::only_removes`], and also covers the commands of a bundle.
+    pub(crate) fn only_removes(&self) -> bool {
+        self.access() == Access::Remove
+    }
+
+    /// Like [`Op::asks_for_room`], and also covers the commands of a bundle.
+    #[inline]
+    pub(crate) fn asks_for_room(&self) -> bool {
+        self.access() == Access::Write
+    }
+
+    /// Returns true for a step of a transaction or script that has already begun.
+    #[inline]
+    pub(crate) fn continues_unit(&self) -> bool {
+        self.action.as_deref().and_then(Action::lock_id).is_some()
+    }
+
+    /// The reads with an action or a typed operation share one class, because their variant says little about their replies.
+    pub(crate) fn size_class(&self) -> SizeClass {
+        (self.action.is_none() && !self.op.has_typed_operation()).then(|| discriminant(&self.op))
+    }
+
+    /// Refuses a request whose action or step role does not fit its operation.
+    pub(crate) fn check_form(&self) -> Result<(), RequestError> {
+        if self.action.as_deref().is_some_and(|action| !action.is_command() && self.op != Op::Exists) {
+            return Err(RequestError::BadContext);
+        }
+        let takes_role =
+            || !self.op.is_read() && !matches!(self.op, Op::Group(_) | Op::Flush(_) | Op::Step(_) | Op::FinishDelete);
+        if self.step_role.is_some() && !takes_role() {
+            return Err(Invalid::Malformed.into());
+        }
+        Ok(())
     }
 }
 
 /// The result of a successful [`Op`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+#[allow(private_interfaces, reason = "the hidden variants are not part of the public API")]
 pub enum Reply {
     /// A boolean whose meaning depends on the operation.
     Bool(bool),
@@ -430,6 +594,18 @@ pub enum Reply {
     /// `None` if the key is absent, `Some(None)` if it never expires, otherwise its expiry as Unix time in
     /// milliseconds.
     Deadline(Option<Option<u64>>),
+    /// The head of a stream, or `None` if the stream is absent.
+    #[doc(hidden)]
+    StreamHead(Option<Head>),
+    /// The description of a stream, or `None` if the stream is absent.
+    #[doc(hidden)]
+    StreamInfo(Option<Box<Info>>),
+    /// The reply to an operation on a consumer group.
+    #[doc(hidden)]
+    Group(Box<GroupReply>),
+    /// The reply to a bundle.
+    #[doc(hidden)]
+    Verdict(#[serde(deserialize_with = "outermost_verdict")] Box<Verdict>),
 }
 
 /// Whether a failed request may have taken effect.
@@ -805,8 +981,8 @@ impl Response {
     /// Returns the error response that replaces this one when it exceeds the message size limit `bytes_max`.
     pub fn too_large(&self, bytes_max: u64) -> Response {
         let error = match &self.result {
-            // A transaction or script may have written, so the error must have an unknown outcome.
-            Ok(reply) if extended::reply_payload(reply).is_some() => {
+            // A transaction, a script or a group's read may have written, so the error must have an unknown outcome.
+            Ok(Reply::Verdict(_) | Reply::Group(_) | Reply::StreamHead(_) | Reply::StreamInfo(_)) => {
                 RequestError::Protocol(format!("the reply exceeds {bytes_max} bytes (setting quic.frame_size_max)"))
             }
             // This may be the reply to a write that was applied, so the error must have an unknown outcome.

@@ -1,9 +1,8 @@
 //! What happens if two coordinators run one operation, and neither knows of the other.
 
-use super::extended::Access;
 use super::hyperloglog::SketchOp;
 use super::list::ListOp;
-use super::op::Condition;
+use super::op::{Access, Condition};
 use super::operation::{FlagOp, HashOp, Operation, SetOp, SiblingsOp};
 use super::sorted::{self, Range, ScoreChange, SortedOp};
 use super::stream_group::GroupAction;

@@ -10,9 +10,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::decimal::Decimal;
-use super::extended::Access;
 use super::object::Object;
-use super::op::{Condition, Reply};
+use super::op::{Access, Condition, Reply};
 use super::types::{FIELD_COMPONENTS, Type};
 
 /// The maximum length of a member. A reply to a range read may hold a member three times, and must fit in a message.

@@ -16,3 +16,12 @@ pub(crate) enum StepOp {
     /// Ends a paged deletion by removing the spared name. A retry of the deletion gets this step's reply, which is true.
     RemoveLast { part: KeyPart, name: Bytes },
 }
+
+/// The role of a removal whose sender can run it in steps.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum StepRole {
+    /// The whole command. It fails with `CollectionTooLarge`, and changes nothing, if it exceeds the budget of a step.
+    Whole,
+    /// A step that removes entries for a `DEL` or an `LTRIM`, and must not publish the event of another command.
+    Part,
+}

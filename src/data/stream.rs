@@ -12,11 +12,10 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::extended::Access;
 use super::id::{Dot, mix64};
 use super::list::End;
 use super::object::Object;
-use super::op::Reply;
+use super::op::{Access, Reply};
 use super::row::{Register, Row};
 use super::section::Section;
 
@@ -178,9 +177,9 @@ pub(crate) enum StreamOp {
     Trim(Trim),
     /// Changes the head as `XSETID` does, and returns `Reply::Bool(true)`.
     SetId { last_id: StreamId, entries_added: Option<u64>, max_deleted_id: Option<StreamId> },
-    /// Returns an `Option<Head>` as a stream reply (`wire::carriers::reply`).
+    /// Returns `Reply::StreamHead`.
     Head,
-    /// Returns an `Option<Info>` as a stream reply.
+    /// Returns `Reply::StreamInfo`.
     Info,
     /// Writes the entries whose IDs the stream lacks, and returns `Reply::Bool(true)`.
     Import { entries: Vec<Entry> },

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::extended::Access;
+use super::op::{Access, Reply};
 use super::stream::{Entry, StreamId};
 
 /// The maximum length of a group's or a consumer's name. Each pending entry stores both.
@@ -105,6 +105,8 @@ pub(crate) struct GroupInfo {
 }
 
 /// The reply to a [`GroupOp`]. `now_ms` is the coordinator's time, from which idle times count.
+///
+/// Stored replies contain this type, so its encoding is part of the store format.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum GroupReply {
     NoStream,
@@ -140,6 +142,19 @@ pub(crate) enum GroupReply {
         start: StreamId,
         entries_read: Option<u64>,
     },
+}
+
+impl GroupReply {
+    /// Returns a copy of the group's reply in `reply`, or `None` for any other reply.
+    pub fn of(reply: &Reply) -> Option<Self> {
+        if let Reply::Group(reply) = reply { Some(Self::clone(reply)) } else { None }
+    }
+}
+
+impl From<GroupReply> for Reply {
+    fn from(reply: GroupReply) -> Self {
+        Self::Group(Box::new(reply))
+    }
 }
 
 impl GroupOp {

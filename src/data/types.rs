@@ -97,10 +97,6 @@ impl Type {
         Self::CODES.into_iter().find(|(known, _)| *known == self).map_or(0, |(_, code)| code)
     }
 
-    pub(crate) fn from_code(code: u8) -> Option<Self> {
-        Self::CODES.into_iter().find(|(_, known)| *known == code).map(|(found, _)| found)
-    }
-
     /// Returns the type that the row at `path` belongs to, or `None` for an expiry row.
     pub(crate) fn of_path(path: &Path) -> Option<Self> {
         match path.component {

@@ -123,7 +123,7 @@ impl dyn Member + '_ {
         sole: bool,
     ) -> impl Future<Output = (Response, Option<Proof>)> + Send + '_ {
         let commits = terms.as_ref().is_some_and(|terms| terms.action() == Some(&UnitAction::Commit));
-        let (mutation, (answer, awaited)) = (commits || !request.op.is_read(), oneshot::channel());
+        let (mutation, (answer, awaited)) = (commits || !request.is_read(), oneshot::channel());
         let promise = Promise::of(terms.as_deref(), || self.is_serial(&request.key));
         let reply = scoped_reply(&request, promise, AwaitedReply { answer, hung_up, proof: None });
         self.enter_with(request, terms, reply, sole);

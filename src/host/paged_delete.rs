@@ -17,7 +17,6 @@ use crate::data::op::{Op, Reply, Request, RequestError, Response};
 use crate::data::step::StepOp;
 use crate::host::clock;
 use crate::host::handle::Handle;
-use crate::wire::carriers::op::finish_delete;
 use crate::wire::message::{Collection, STEP_ROWS};
 
 /// The number of members or fields in a page. A page's removal is one mutation, whose rows each owner reads with one scan.
@@ -61,8 +60,8 @@ pub async fn delete(steps: &impl StepExecutor, request: Request, until_us: u64) 
     // A first attempt that finds no rows is not recorded, so a retry would remove entries added in between.
     let fresh = request.fresh && !progress.any;
     let op = match progress.spared.take() {
-        Some((part, name)) => StepOp::RemoveLast { part, name }.into_op(),
-        None if progress.any => finish_delete(),
+        Some((part, name)) => Op::from(StepOp::RemoveLast { part, name }),
+        None if progress.any => Op::FinishDelete,
         None => Op::DeleteRest,
     };
     let last = progress.step(steps, Request { op, fresh, ..request }).await;
@@ -106,7 +105,7 @@ impl Progress {
         while let Some(start) = from {
             let spares = self.spared.is_none() && request.remember;
             let op = match of {
-                _ if spares => StepOp::RemoveAllButOne { part, from: start, limit }.into_op(),
+                _ if spares => Op::from(StepOp::RemoveAllButOne { part, from: start, limit }),
                 Collection::Members => Op::SetPageRemove { from: start, limit },
                 Collection::Fields => Op::HashPageRemove { from: start, limit },
             };
@@ -162,12 +161,12 @@ mod tests {
 
     impl StepExecutor for Recorder {
         async fn step(&self, request: Request) -> Response {
-            let result = match (&request.op, StepOp::of(&request.op)) {
-                (_, Some(StepOp::RemoveAllButOne { .. })) => {
+            let result = match request.op {
+                Op::Step(StepOp::RemoveAllButOne { .. }) => {
                     Ok(Reply::MemberPage { members: vec!["a".into()], next: Some(7) })
                 }
-                (Op::SetPageRemove { .. }, _) => Ok(Reply::MemberPage { members: vec!["b".into()], next: None }),
-                (Op::HashPageRemove { .. }, _) => Err(RequestError::WrongType),
+                Op::SetPageRemove { .. } => Ok(Reply::MemberPage { members: vec!["b".into()], next: None }),
+                Op::HashPageRemove { .. } => Err(RequestError::WrongType),
                 _ => Ok(Reply::Bool(true)),
             };
             self.0.lock().unwrap().push((request.op, request.remember));
@@ -185,11 +184,11 @@ mod tests {
         let request = Request { remember: true, ..Request::new(Key::new("k"), Op::Delete) };
         assert_eq!(delete(&steps, request, u64::MAX).await.result, Ok(Reply::Bool(true)));
         let expected = [
-            (StepOp::RemoveAllButOne { part, from: 0, limit }.into_op(), false),
+            (Op::from(StepOp::RemoveAllButOne { part, from: 0, limit }), false),
             (Op::DeleteRest, false),
             (Op::SetPageRemove { from: 7, limit }, false),
             (Op::HashPageRemove { from: 0, limit }, false),
-            (StepOp::RemoveLast { part, name: "a".into() }.into_op(), true),
+            (Op::from(StepOp::RemoveLast { part, name: "a".into() }), true),
         ];
         assert_eq!(steps.0.into_inner().unwrap(), expected);
     }

@@ -248,7 +248,7 @@ impl Requester {
 
     /// Returns true if `request` may write. The commit of a serial unit does, although its operation is a read.
     pub fn may_write(&self, request: &Request) -> bool {
-        !request.op.is_read() || self.action() == Some(&UnitAction::Commit)
+        !request.is_read() || self.action() == Some(&UnitAction::Commit)
     }
 
     /// See [`Terms::continues_unit`].
@@ -427,6 +427,7 @@ pub fn reply_bytes(reply: &op::Reply) -> usize {
     match reply {
         op::Reply::Value(Some(value)) | op::Reply::Old { value: Some(value), .. } => value.len(),
         op::Reply::Siblings { values, .. } => values.iter().map(Bytes::len).sum(),
+        op::Reply::StreamInfo(_) | op::Reply::Group(_) | op::Reply::Verdict(_) => codec::encoded_len(reply),
         op::Reply::Values(values) => values.iter().flatten().map(Bytes::len).sum(),
         op::Reply::Members(members) | op::Reply::MemberPage { members, .. } => {
             members.iter().map(|member| member.len() + 8).sum()

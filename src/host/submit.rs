@@ -20,17 +20,15 @@ use crate::data::op::{Key, Op, Request, RequestError, Response, ScanPage};
 use crate::data::operation::Operation;
 use crate::data::stream_group::GroupAction::{AutoClaim, Claim, Read, Reread};
 use crate::data::terms::{Proof, Terms};
-use crate::data::types::Type;
-use crate::wire::carriers::op::{Decoded, carried_type};
 
 /// Checks one request against the current rights of `caller`, and records a refusal under `command`. Without a command,
 /// the refusal is recorded as `read` or `write`.
 pub(crate) fn authorize(caller: &Caller, key: &Key, op: &Op, command: Option<&str>) -> Result<(), Denial> {
     // As in Redis, a producer needs no right to read its queue.
-    let only_writes = matches!(carried_type(op), Some(Type::List | Type::Stream))
+    let only_writes = matches!(op, Op::List(_) | Op::Stream(_) | Op::Group(_))
         && !op.is_read()
         && !caller.is_unrestricted()
-        && !returns_values(Decoded::new(op).operation(op));
+        && !returns_values(op.operation());
     let action = match Action::of(key, op) {
         _ if only_writes => Action::Write(&key.bytes),
         Action::Read(key) if !caller.is_unrestricted() && caller.only_inspects(op) => Action::Inspect(key),
@@ -50,7 +48,7 @@ fn returns_values(write: Operation<'_>) -> bool {
 /// Runs an authorized request. A key that is too large for one delete is deleted page by page, until the monotonic time
 /// `until_us` at the latest.
 pub(crate) async fn run(steps: &impl StepExecutor, request: Request, until_us: u64) -> Response {
-    let delete = matches!(request.op, Op::Delete).then(|| request.clone());
+    let delete = (matches!(request.op, Op::Delete) && request.is_plain()).then(|| request.clone());
     let response = steps.step(request).await;
     match delete.filter(|_| needs_pages(&response)) {
         Some(delete) => Box::pin(paged_delete::delete(steps, delete, until_us)).await,

@@ -84,7 +84,7 @@ const SHARES_RECEIPT: RequestTicket = 1 << 59;
 
 /// Returns the ticket with this `number` for the request at `place` in a call. Other reads than `GET` may need their own receipt.
 pub(crate) fn ticket_in_call(number: RequestTicket, place: usize, request: &Request) -> RequestTicket {
-    if place > 0 && matches!(request.op, Op::Get) { number | SHARES_RECEIPT } else { number }
+    if place > 0 && matches!(request.op, Op::Get) && request.is_plain() { number | SHARES_RECEIPT } else { number }
 }
 
 /// Returns true if the receipt of the request `earlier` can stand for that of `ticket`.

@@ -49,8 +49,7 @@ pub(crate) fn apply(view: &View, request: &mut Request, terms: &mut Terms, sourc
     if chosen.names_replicas() {
         request.consistency = combine(own, chosen, request, view.layout.replicas);
     }
-    let takes_age =
-        request.op.is_read() && terms.max_age_ms.is_none() && own.read.is_none() && own.owners_only.is_none();
+    let takes_age = request.is_read() && terms.max_age_ms.is_none() && own.read.is_none() && own.owners_only.is_none();
     if takes_age {
         terms.max_age_ms = own.max_age_ms.or(chosen.max_age_ms).value().map(u64::from);
     }
@@ -82,7 +81,7 @@ fn combine(own: Choices, policy: Choices, request: &Request, replicas: u8) -> Co
     }
     if all.owners_only && all.write == Level::Any {
         match order(|choices| choices.owners_only.is_some()) {
-            Greater if !request.op.is_read() => all.owners_only = false,
+            Greater if !request.is_read() => all.owners_only = false,
             Less | Greater => all.write = Level::Count(1),
             Equal => {}
         }

@@ -29,7 +29,6 @@ use crate::data::path::{Component, Path};
 use crate::data::row::{Generation, Put, Row};
 use crate::ring::slot::{SLOTS, slot, slots_of};
 use crate::ring::view::View;
-use crate::wire::carriers::op::common_to_attempts;
 use crate::wire::codec;
 use crate::wire::serial::Place;
 
@@ -125,7 +124,7 @@ pub(crate) struct ReplyRow {
 impl ReplyRow {
     /// Returns the row for `request`, unless that has no operation ID. `if_equal` is the argument of `SET ... IFEQ`.
     pub fn of(request: &Request, if_equal: Option<&Bytes>, view: &View) -> Option<Self> {
-        let fingerprint = Some(hash64(&codec::encode(&(&request.key, common_to_attempts(&request.op), if_equal))));
+        let fingerprint = Some(hash64(&codec::encode(&(&request.key, request.op.common_to_attempts(), if_equal))));
         Some(Self { key: Self::key_of(request, view)?, fingerprint })
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::wire::unit::ScriptId;
+use crate::data::unit::ScriptId;
 
 /// The maximum size of one script.
 pub(crate) const SCRIPT_BYTES_MAX: usize = 1 << 20;

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use crate::data::op::{Op, Reply};
 use crate::data::stream::{Entry, Head, Span, StreamId, StreamOp, entries_of};
 use crate::data::stream_group::{Consumer, GroupAction, GroupOp, GroupReply, Pending};
-use crate::wire::carriers::reply::of_stream_reply;
 
 /// The number of pending entries that one request reads.
 const PENDING_PAGE: u64 = 256;
@@ -34,7 +33,7 @@ pub(crate) struct GroupPart {
 
 impl GroupPart {
     fn op(&self, action: GroupAction) -> Op {
-        GroupOp { group: self.name.clone(), action }.into_op()
+        GroupOp { group: self.name.clone(), action }.into()
     }
 }
 
@@ -42,11 +41,11 @@ impl Piece {
     /// Returns the idempotent requests that write this piece. Only a request with a single ID or name exceeds `bytes_max`.
     pub fn writes(&self, bytes_max: usize) -> Vec<Op> {
         match self {
-            Self::Head(head) => vec![StreamOp::ImportHead(*head).into_op()],
+            Self::Head(head) => vec![Op::from(StreamOp::ImportHead(*head))],
             Self::Entries(entries) => {
                 // An import skips the IDs that exist, so the entries of one ID must share a request.
                 let batches = batches(entries.chunk_by(|one, two| one.id == two.id), bytes_max, |it| it.value.len());
-                batches.into_iter().map(|entries| StreamOp::Import { entries }.into_op()).collect()
+                batches.into_iter().map(|entries| Op::from(StreamOp::Import { entries })).collect()
             }
             Self::Group(group) => {
                 let (start, entries_read) = (Some(group.start), group.entries_read);
@@ -66,10 +65,10 @@ impl Piece {
     /// entries writes it again.
     pub fn removals(&self, bytes_max: usize) -> Vec<Op> {
         match self {
-            Self::Head(_) => vec![StreamOp::RemoveHead.into_op()],
+            Self::Head(_) => vec![Op::from(StreamOp::RemoveHead)],
             Self::Entries(entries) => {
                 let delete =
-                    |batch: &[Entry]| StreamOp::Delete { ids: batch.iter().map(|it| it.id).collect() }.into_op();
+                    |batch: &[Entry]| Op::from(StreamOp::Delete { ids: batch.iter().map(|it| it.id).collect() });
                 entries.chunks(bytes_max.div_ceil(ROW_BYTES)).map(delete).collect()
             }
             Self::Group(group) => vec![group.op(GroupAction::Destroy)],
@@ -80,7 +79,7 @@ impl Piece {
 /// Returns the request that continues one of [`Piece::removals`] after its `reply`, unless the removal is complete.
 pub(crate) fn rest_of_removal(reply: &Reply) -> Option<Op> {
     let GroupReply::Partial { rest, .. } = GroupReply::of(reply)? else { return None };
-    Some(rest.into_op())
+    Some(Op::Group(rest))
 }
 
 /// Joins `runs` into batches of up to `bytes_max`, and splits none of them.
@@ -136,8 +135,8 @@ impl StreamReader {
         Some(match self.stage {
             Stage::Groups => GroupPart::default().op(GroupAction::Groups),
             Stage::Position(at) => self.groups[at].op(GroupAction::Export),
-            Stage::Head => StreamOp::Head.into_op(),
-            Stage::Entries(span) => StreamOp::Page(span).into_op(),
+            Stage::Head => Op::from(StreamOp::Head),
+            Stage::Entries(span) => Op::from(StreamOp::Page(span)),
             Stage::Pending(at, from) => {
                 let (to, count) = (self.last_id, PENDING_PAGE);
                 self.groups.get(at)?.op(GroupAction::Pending { from, to, count, consumer: None, min_idle_ms: 0 })
@@ -157,13 +156,14 @@ impl StreamReader {
     fn advance(&mut self, reply: &Reply) -> Option<(Stage, Option<Piece>)> {
         let first_pending = |at| Stage::Pending(at, StreamId::MIN);
         Some(match self.stage {
-            Stage::Head => match of_stream_reply::<Option<Head>>(reply)? {
-                None if self.groups.is_empty() => (Stage::Done, None),
-                head => {
+            Stage::Head => match *reply {
+                Reply::StreamHead(None) if self.groups.is_empty() => (Stage::Done, None),
+                Reply::StreamHead(head) => {
                     let head = head.unwrap_or_default();
                     self.last_id = head.last_id;
                     (Stage::Entries(Span { high: head.last_id, ..Span::ALL }), Some(Piece::Head(head)))
                 }
+                _ => return None,
             },
             Stage::Entries(span) => {
                 let entries = entries_of(reply)?;
@@ -205,12 +205,11 @@ impl StreamReader {
 mod tests {
     use super::*;
     use crate::data::stream_group::GroupInfo;
-    use crate::wire::carriers::reply::stream_reply;
 
     #[test]
     fn the_entries_of_one_id_share_a_request() {
         let entries = [1, 2, 2, 3].map(|ms| Entry::new(StreamId { ms, seq: 0 }, ms, &[]));
-        let expected = [0..1, 1..3, 3..4].map(|range| StreamOp::Import { entries: entries[range].to_vec() }.into_op());
+        let expected = [0..1, 1..3, 3..4].map(|range| Op::from(StreamOp::Import { entries: entries[range].to_vec() }));
         assert_eq!(Piece::Entries(entries.to_vec()).writes(3 * ROW_BYTES), expected);
     }
 
@@ -225,18 +224,18 @@ mod tests {
             entries_read: None,
             lag: None,
         };
-        let position = stream_reply(&GroupReply::Position { start, entries_read: None });
+        let position = Reply::from(GroupReply::Position { start, entries_read: None });
         let (mut reader, mut pieces) = (StreamReader::default(), Vec::new());
         for reply in [
-            stream_reply(&GroupReply::Groups(["a", "b", "c"].map(Bytes::from).map(info).to_vec())),
+            Reply::from(GroupReply::Groups(["a", "b", "c"].map(Bytes::from).map(info).to_vec())),
             position.clone(),
             position,
-            stream_reply(&GroupReply::NoGroup),
-            stream_reply(&Some(Head::default())),
+            Reply::from(GroupReply::NoGroup),
+            Reply::StreamHead(Some(Head::default())),
             Reply::PairPage { pairs: Vec::new(), next: None },
-            stream_reply(&GroupReply::NoGroup),
-            stream_reply(&GroupReply::Pending { pending: Vec::new(), now_ms: 0 }),
-            stream_reply(&GroupReply::Consumers { consumers: Vec::new(), ends: None, now_ms: 0 }),
+            Reply::from(GroupReply::NoGroup),
+            Reply::from(GroupReply::Pending { pending: Vec::new(), now_ms: 0 }),
+            Reply::from(GroupReply::Consumers { consumers: Vec::new(), ends: None, now_ms: 0 }),
         ] {
             assert!(reader.request().is_some());
             pieces.extend(reader.accept(&reply).expect("it fits the request"));

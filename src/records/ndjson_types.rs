@@ -59,9 +59,9 @@ impl Stored {
     pub(super) fn into_op(self) -> Op {
         match self {
             Self::SortedSet(members) => {
-                SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op()
+                Op::from(SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false })
             }
-            Self::HyperLogLog(sketch) => SketchOp::Merge(sketch).into_op(),
+            Self::HyperLogLog(sketch) => Op::from(SketchOp::Merge(sketch)),
         }
     }
 }

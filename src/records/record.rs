@@ -53,11 +53,7 @@ impl ListPart {
             }
             None => ListOp::Push { end: End::Right, values, if_exists: false },
         };
-        chunks(&self.elements, CHUNK_ITEMS, CHUNK_BYTES, Bytes::len)
-            .into_iter()
-            .map(write)
-            .map(ListOp::into_op)
-            .collect()
+        chunks(&self.elements, CHUNK_ITEMS, CHUNK_BYTES, Bytes::len).into_iter().map(write).map(Op::from).collect()
     }
 }
 

@@ -64,8 +64,11 @@ impl Call {
         }
     }
 
+    /// Returns the operation. A command of a transaction or script counts as an addition of unknown content, because its owner
+    /// may move its TTL and a script's commands are not recorded. The checkers then rely on the stored mutations alone.
     pub fn op(&self) -> &Op {
-        &self.request.op
+        static UNKNOWN: Op = Op::SiblingsPut { value: Bytes::new(), context: None };
+        if self.request.action.is_some() { &UNKNOWN } else { &self.request.op }
     }
 
     pub fn op_id(&self) -> OpId {

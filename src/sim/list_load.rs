@@ -11,20 +11,17 @@ use bytes::Bytes;
 use super::level_load::{PlannedRequest, Script};
 use crate::data::list::{End, ListOp};
 use crate::data::op::{DeadlineCondition, Key, Op};
-use crate::data::operation::Operation;
 use crate::data::terms::Terms;
-use crate::wire::carriers::op::Decoded;
 
 pub(crate) fn list_op(op: &Op) -> Option<ListOp> {
-    let decoded = Decoded::new(op);
-    let Operation::List(op) = decoded.operation(op) else { return None };
+    let Op::List(op) = op else { return None };
     Some(op.clone())
 }
 
 impl Script<'_> {
     pub(super) fn on_list(&mut self, key: Key) -> PlannedRequest {
         let op = match key.bytes[0] {
-            b'Q' => self.queue_op().into_op(),
+            b'Q' => Op::from(self.queue_op()),
             _ => self.any_list_op(key.bytes[0] == b'R'),
         };
         let terms = match (key.bytes[0], self.random.below(4)) {
@@ -73,6 +70,6 @@ impl Script<'_> {
             22 => ListOp::Positions { value, rank: (index / 3) | 1, count, max_len: stop.max(0) as u64 },
             choice => ListOp::Push { end, values: vec![value, other], if_exists: choice == 23 },
         };
-        op.into_op()
+        op.into()
     }
 }

@@ -77,7 +77,7 @@ pub fn draw(
     let kind = *random.pick(kinds);
     if matches!(kind, b'a' | b'b') {
         let (letter, op) =
-            if kind == b'a' { ('h', Op::HashLength) } else { ('z', SortedOp::Count { range: Range::ALL }.into_op()) };
+            if kind == b'a' { ('h', Op::HashLength) } else { ('z', Op::from(SortedOp::Count { range: Range::ALL })) };
         let prefix = if random.chance(EXPIRING_PPM) { "v" } else { "" };
         return (Key::new(format!("{prefix}{letter}{}", random.skewed(keys))), op, Vec::new());
     }

@@ -16,25 +16,22 @@ use crate::data::operation::Operation;
 use crate::data::stream::{Entry, Keep, NewId, Span, StreamId, StreamOp, Trim, entries_of};
 use crate::data::stream_group::{Claim, GroupAction, GroupOp, GroupReply};
 use crate::data::terms::Terms;
-use crate::wire::carriers::op::Decoded;
 
 pub(crate) const KINDS: &[u8] = b"EIHY";
 pub(crate) const GROUP: &[u8] = b"g";
 
 pub(crate) fn stream_op(op: &Op) -> Option<StreamOp> {
-    let decoded = Decoded::new(op);
-    let Operation::Stream(op) = decoded.operation(op) else { return None };
+    let Operation::Stream(op) = op.operation() else { return None };
     Some(op.clone())
 }
 
 pub(crate) fn group_action(op: &Op) -> Option<GroupAction> {
-    let decoded = Decoded::new(op);
-    let Operation::Group(op) = decoded.operation(op) else { return None };
+    let Operation::Group(op) = op.operation() else { return None };
     Some(op.action.clone())
 }
 
 pub(crate) fn on_group(action: GroupAction) -> Op {
-    GroupOp { group: Bytes::from_static(GROUP), action }.into_op()
+    GroupOp { group: Bytes::from_static(GROUP), action }.into()
 }
 
 /// Returns the ID in a reply to `XADD`.
@@ -60,7 +57,7 @@ impl Script<'_> {
                 let start = self.random.chance(700_000).then_some(StreamId::MIN);
                 on_group(GroupAction::Create { start, entries_read: None, makes_stream: true })
             }
-            Some(GroupReply::Partial { rest, .. }) => rest.into_op(),
+            Some(GroupReply::Partial { rest, .. }) => Op::Group(rest),
             // A client acknowledges only the entries that the group has given it.
             Some(GroupReply::Delivered { .. }) if !ids.is_empty() && self.random.chance(700_000) => {
                 on_group(GroupAction::Ack { ids })
@@ -117,17 +114,17 @@ impl Script<'_> {
                 StreamOp::Add { id, fields: vec!["v".into(), self.value()], if_exists: choice == 23, trim }
             }
         };
-        op.into_op()
+        op.into()
     }
 
     fn rare_stream_op(&mut self, ids: Vec<StreamId>) -> Op {
         let (id, consumer, from) = (self.nearby_id(), self.consumer(), StreamId::MIN);
         on_group(match self.random.below(14) {
             0 => return Op::HashAll,
-            1 => return StreamOp::Info.into_op(),
-            2 => return StreamOp::Page(Span::ALL).into_op(),
-            3 => return StreamOp::SetId { last_id: id, entries_added: None, max_deleted_id: None }.into_op(),
-            4 => return StreamOp::Import { entries: vec![Entry::new(id, 1, &["v".into(), self.value()])] }.into_op(),
+            1 => return Op::from(StreamOp::Info),
+            2 => return Op::from(StreamOp::Page(Span::ALL)),
+            3 => return Op::from(StreamOp::SetId { last_id: id, entries_added: None, max_deleted_id: None }),
+            4 => return Op::from(StreamOp::Import { entries: vec![Entry::new(id, 1, &["v".into(), self.value()])] }),
             5 => GroupAction::SetId { start: self.random.chance(700_000).then_some(id), entries_read: None },
             6 => GroupAction::Destroy,
             7 => GroupAction::CreateConsumer { consumer },

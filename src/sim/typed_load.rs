@@ -67,11 +67,11 @@ pub(super) fn draw(random: &mut Random, kind: u8, number: usize, wall_ms: u64) -
             let selection = Selection { reverse: random.chance(300_000), ..Selection::lowest(random.between(1, 2)) };
             SortedOp::RemoveRange { selection, returns: true }
         }
-        (b'g', 0 | 1) => return SketchOp::Registers.into_op(),
-        (b'g', _) => return SketchOp::Merge(Sketch::of([unique.to_be_bytes()])).into_op(),
+        (b'g', 0 | 1) => return Op::from(SketchOp::Registers),
+        (b'g', _) => return Op::from(SketchOp::Merge(Sketch::of([unique.to_be_bytes()]))),
         _ => return anything(random, unique, wall_ms),
     };
-    op.into_op()
+    op.into()
 }
 
 fn anything(random: &mut Random, unique: u64, wall_ms: u64) -> Op {
@@ -96,8 +96,8 @@ fn anything(random: &mut Random, unique: u64, wall_ms: u64) -> Op {
                 old: false,
             };
         }
-        8 => return SketchOp::Merge(Sketch::of([(unique % 3).to_be_bytes()])).into_op(),
-        9 => return SketchOp::Count.into_op(),
+        8 => return Op::from(SketchOp::Merge(Sketch::of([(unique % 3).to_be_bytes()]))),
+        9 => return Op::from(SketchOp::Count),
         10 | 11 => SortedOp::Range { selection: selection(random, 20) },
         12 => SortedOp::Count { range: selection(random, 20).range },
         13 => SortedOp::Rank { member: member(random), reverse: random.chance(500_000) },
@@ -111,5 +111,5 @@ fn anything(random: &mut Random, unique: u64, wall_ms: u64) -> Op {
             SortedOp::Add { members: vec![(member(random), score), (member(random), 4.0)], rule, counts_changes: true }
         }
     };
-    op.into_op()
+    op.into()
 }

@@ -295,7 +295,7 @@ async fn holds(client: &Client, key: &Bytes, kind: Type) -> Result<bool, ClientE
     match kind {
         Type::Hash => has_hash_fields(client, key).await,
         Type::List => client.list_length(key).await.map(|length| length.value > 0),
-        Type::Stream => match client.request(key, StreamOp::Exists.into_op()).await {
+        Type::Stream => match client.request(key, StreamOp::Exists.into()).await {
             // The user has just run `TYPE`, so only a release without streams denies this, as an unknown operation.
             Err(error) if error.kind() == ErrorKind::Denied => Ok(false),
             exists => exists.map(|exists| exists.value == Reply::Bool(true)),

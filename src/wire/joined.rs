@@ -2,6 +2,8 @@
 //!
 //! Each request keeps its ticket, because the receiver may give it to any lane, and because it fails over by itself.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use smallvec::SmallVec;
 
@@ -13,6 +15,8 @@ use super::shard_message::Message;
 use crate::data::consistency::{Consistency, Receipt};
 use crate::data::id::{OpId, Partition};
 use crate::data::op::{Key, Op, Reply, Request, RequestError, Response};
+use crate::data::step::StepRole;
+use crate::data::unit::Action;
 
 /// Neighbouring messages of a frame. It is encoded by position.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -54,11 +58,32 @@ pub(crate) struct Options {
     remember: bool,
     alike: bool,
     mixes: bool,
+    action: Option<Arc<Action>>,
+    step_role: Option<StepRole>,
 }
 
 impl Options {
-    fn of(&Request { consistency, timeout_us, fresh, remember, alike, mixes, .. }: &Request) -> Self {
-        Self { consistency, timeout_us, fresh, remember, alike, mixes }
+    fn of(
+        &Request { consistency, timeout_us, fresh, remember, alike, mixes, ref action, step_role, .. }: &Request,
+    ) -> Self {
+        Self { consistency, timeout_us, fresh, remember, alike, mixes, action: action.clone(), step_role }
+    }
+
+    fn request(&self, key: Key, op: Op, op_id: Option<OpId>) -> Request {
+        let Self { consistency, timeout_us, fresh, remember, alike, mixes, ref action, step_role } = *self;
+        Request {
+            key,
+            op,
+            consistency,
+            timeout_us,
+            op_id,
+            fresh,
+            remember,
+            alike,
+            mixes,
+            action: action.clone(),
+            step_role,
+        }
     }
 }
 
@@ -152,10 +177,9 @@ impl Joined {
             match run {
                 Self::Data(run) | Self::Levels(run) if messages.is_empty() => messages = run,
                 Self::Data(run) | Self::Levels(run) => messages.extend(run),
-                Self::Forwards(Options { consistency, timeout_us, fresh, remember, alike, mixes }, parts) => {
+                Self::Forwards(options, parts) => {
                     messages.extend(parts.into_iter().map(|(partition, ticket, key, op, op_id)| {
-                        let request =
-                            Request { key, op, consistency, timeout_us, op_id, fresh, remember, alike, mixes };
+                        let request = options.request(key, op, op_id);
                         data(partition, Body::Forward { ticket, request, extra: None })
                     }));
                 }

@@ -313,7 +313,7 @@ impl Body {
         match self {
             Body::Replicate { delta, .. } => !delta.only_removes(),
             Body::Repair { .. } | Body::PullReply { .. } | Body::SyncPage { .. } => true,
-            Body::Forward { request, .. } => request.op.asks_for_room(),
+            Body::Forward { request, .. } => request.asks_for_room(),
             _ => false,
         }
     }

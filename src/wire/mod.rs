@@ -6,7 +6,6 @@
 pub(crate) mod admin;
 #[doc(hidden)]
 pub(crate) mod backup;
-pub(crate) mod bundle;
 pub(crate) mod carriers;
 pub mod client;
 #[doc(hidden)]
@@ -30,6 +29,7 @@ pub(crate) mod levels;
 pub mod message;
 #[doc(hidden)]
 pub mod packed_log;
+mod payload;
 pub(crate) mod peer_frame;
 pub(crate) mod proxy;
 pub(crate) mod relay;
@@ -44,7 +44,6 @@ pub mod status;
 pub(crate) mod together;
 pub(crate) mod trace;
 pub(crate) mod transit;
-pub(crate) mod unit;
 pub(crate) mod users;
 pub(crate) mod validity;
 pub(crate) mod write_batch;

@@ -25,11 +25,11 @@ pub(super) fn confirmations(plan: &Plan) -> BTreeMap<usize, (Key, Op)> {
         Op::SetContains { members } => StepOp::ConfirmMembers(members.clone()),
         _ => StepOp::ConfirmKey,
     };
-    last_reads.into_iter().map(|(key, (at, read))| (at, (key.clone(), confirm(read).into_op()))).collect_tree()
+    last_reads.into_iter().map(|(key, (at, read))| (at, (key.clone(), Op::from(confirm(read))))).collect_tree()
 }
 
 pub(super) fn is_confirmation(op: &Op) -> bool {
-    matches!(StepOp::of(op), Some(StepOp::ConfirmKey | StepOp::ConfirmMembers(_)))
+    matches!(op, Op::Step(StepOp::ConfirmKey | StepOp::ConfirmMembers(_)))
 }
 
 /// Returns true if the read with this receipt has found the same state on as many owners as a write at `asked` needs.

@@ -15,10 +15,10 @@ use crate::api::resp::{declined, retry};
 use crate::data::consistency::Receipt;
 use crate::data::failure::{Applied, Code};
 use crate::data::op::{self, Key, Op, Reply, Request, RequestError, Response};
+use crate::data::unit;
 use crate::host::call::Call;
 use crate::host::member::Member;
 use crate::host::submit;
-use crate::wire::unit;
 
 /// Maximum number of concurrent requests of one command.
 pub(super) const PARTS_AT_ONCE: usize = 256;
@@ -302,7 +302,7 @@ async fn submit_call<B: Backend>(
             if long_removal::applies(&request.op) {
                 writes.push((at, Some((request.key.clone(), request.op.clone()))));
                 request = long_removal::as_whole(backend, request);
-            } else if !request.op.is_read() {
+            } else if !request.is_read() {
                 writes.push((at, None));
             }
             requests.push((request, call.part(at)));
@@ -348,7 +348,19 @@ pub fn request<B: Backend>(backend: &B, key: Key, op: Op, terms: &RequestOptions
     // A client that supplies an ID does not say whether this is its first attempt.
     let (consistency, timeout_us) = (terms.consistency, terms.timeout_us);
     let mixes = retry::is_placeholder(&op);
-    Request { key, op, consistency, timeout_us, op_id, fresh, remember, alike: !fresh, mixes }
+    Request {
+        key,
+        op,
+        consistency,
+        timeout_us,
+        op_id,
+        fresh,
+        remember,
+        alike: !fresh,
+        mixes,
+        action: None,
+        step_role: None,
+    }
 }
 
 /// Keeps the weaker of `new` and the receipt in `kept` (the degraded one, or else the one with fewer acknowledgements),
@@ -373,7 +385,7 @@ pub(super) async fn send_action<B: Backend>(
 
 pub(super) fn action_request(key: Key, action: unit::Action, terms: RequestOptions) -> Request {
     let RequestOptions { consistency, timeout_us, .. } = terms;
-    Request { consistency, timeout_us, ..Request::new(key, action.into_op()) }
+    Request { consistency, timeout_us, ..Request::new(key, Op::Exists) }.with_action(action)
 }
 
 #[cfg(test)]

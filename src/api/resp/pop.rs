@@ -8,7 +8,6 @@ use crate::data::list::{End, ListOp};
 use crate::data::op::{Condition, Op, Reply};
 use crate::data::operation::{Operation, SetOp};
 use crate::data::sorted::{self, ScoreRule, Selection, SortedOp};
-use crate::wire::carriers::op::Decoded;
 
 /// The most elements that one request puts back.
 const RESTORED_MAX: usize = 1_000;
@@ -32,17 +31,17 @@ impl Pop {
     pub fn op(self) -> Op {
         let count = self.count.unwrap_or(1);
         match self.side {
-            Side::List(end) => ListOp::Pop { end, count }.into_op(),
-            Side::Sorted { highest } => sorted_pop(count, highest).into_op(),
+            Side::List(end) => Op::from(ListOp::Pop { end, count }),
+            Side::Sorted { highest } => Op::from(sorted_pop(count, highest)),
         }
     }
 
     /// Returns a cheap read whose reply [`is_empty`] if the pop would find nothing.
     pub fn probe(self) -> Op {
         match self.side {
-            Side::List(end) => ListOp::peek(end).into_op(),
+            Side::List(end) => Op::from(ListOp::peek(end)),
             Side::Sorted { highest } => {
-                SortedOp::Range { selection: Selection { reverse: highest, ..Selection::lowest(1) } }.into_op()
+                Op::from(SortedOp::Range { selection: Selection { reverse: highest, ..Selection::lowest(1) } })
             }
         }
     }
@@ -91,11 +90,10 @@ impl From<Side> for Source {
 impl Source {
     /// Returns the source of `op` if it is a pop.
     pub fn of(op: &Op) -> Option<Self> {
-        let decoded = op.only_removes().then(|| Decoded::new(op))?;
-        match decoded.operation(op) {
+        match op.operation() {
             Operation::List(&ListOp::Pop { end, .. }) => Some(Self::List(end)),
             Operation::Sorted(SortedOp::RemoveRange { returns: true, .. }) => Some(Self::SortedSet),
-            Operation::Set(SetOp::Pick { .. }) => Some(Self::Set),
+            Operation::Set(SetOp::Pick { remove: true, .. }) => Some(Self::Set),
             _ => None,
         }
     }
@@ -126,7 +124,7 @@ impl Source {
         match (self, popped) {
             (Self::List(end), Reply::Members(values)) => {
                 let push = |values: &[Bytes]| {
-                    ListOp::Push { end, values: values.iter().rev().cloned().collect(), if_exists: false }.into_op()
+                    Op::from(ListOp::Push { end, values: values.iter().rev().cloned().collect(), if_exists: false })
                 };
                 values.rchunks(RESTORED_MAX).map(push).collect()
             }
@@ -136,7 +134,7 @@ impl Source {
             _ => {
                 let rule = ScoreRule { presence: Condition::Absent, ..ScoreRule::ALWAYS };
                 let add =
-                    |members: &[_]| SortedOp::Add { members: members.to_vec(), rule, counts_changes: false }.into_op();
+                    |members: &[_]| Op::from(SortedOp::Add { members: members.to_vec(), rule, counts_changes: false });
                 sorted::members_of(popped).unwrap_or_default().chunks(RESTORED_MAX).map(add).collect()
             }
         }

@@ -21,10 +21,10 @@ use crate::api::resp::plan::RequestOptions;
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{Answer, ErrorReply};
 use crate::data::op::{Key, Reply};
+use crate::data::unit::{Action, ScriptId};
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime;
 use crate::node::script_cache::ScriptCache;
-use crate::wire::unit::{Action, ScriptId};
 
 /// The longest wait of a script's reply for a directory with an unresponsive owner.
 const DIRECTORY_WAIT: Duration = Duration::from_millis(25);

@@ -119,7 +119,7 @@ impl Calls {
         proof: &mut Proof,
         timeout: Duration,
     ) -> Result<Success, ClientError> {
-        let (op_id, mutation) = (request.op_id, !request.op.is_read());
+        let (op_id, mutation) = (request.op_id, !request.is_read());
         let replicas = self.map().layout.replicas;
         if let Err(sentence) = request.consistency.check(replicas) {
             let outcome = if mutation && !request.fresh { Outcome::Unknown } else { Outcome::NotApplied };
@@ -129,7 +129,7 @@ impl Calls {
         let mut tries = Attempts::begin(self, timeout, mutation);
         tries.sent_before = mutation && !request.fresh;
         tries.may_lease = mutation && request.rerun() != Rerun::Irreversible;
-        tries.payload_bytes = request.op.payload_bytes();
+        tries.payload_bytes = request.payload_bytes();
         if mutation && request.consistency.write.is_majority_of(self.map().layout.replicas) {
             tries.prefer_first_owner();
         }

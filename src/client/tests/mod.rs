@@ -185,7 +185,7 @@ fn respond(world: &mut World, name: &str, request: Request) -> Response {
     if let Some(Behavior::Refuses(error) | Behavior::RefusesAfter(_, error)) = world.behaviors.get(name) {
         return Response { result: Err(error.clone()), receipt };
     }
-    if let Some(Behavior::RefusesMutations(error)) = world.behaviors.get(name).filter(|_| !request.op.is_read()) {
+    if let Some(Behavior::RefusesMutations(error)) = world.behaviors.get(name).filter(|_| !request.is_read()) {
         return Response { result: Err(error.clone()), receipt };
     }
     let time_ms = world.time_ms();

@@ -9,7 +9,7 @@ use super::rules::{self, Rule, RuleError};
 use super::table::Table;
 use super::user::User;
 use super::{Action, Category, Missing, printable, user_name};
-use crate::data::extended::{Access, Extended, Tag};
+use crate::data::list::ListOp;
 use crate::data::op::{Condition, Key, Op, SetExpiry};
 
 fn try_apply(before: &User, line: &str) -> Result<User, RuleError> {
@@ -101,10 +101,14 @@ fn command_rules() -> impl Strategy<Value = User> {
 fn a_write_that_returns_data_needs_both_rights() {
     let key = Key::new("k");
     let set = |old| Op::Set { value: Bytes::new(), expiry: SetExpiry::Never, condition: Condition::Always, old };
-    let extended = |access| Extended { tag: Tag::TYPED, access, payload: b"" }.into_op();
     assert_eq!(Action::of(&key, &set(false)), Action::Write(b"k"));
-    assert_eq!(Action::of(&key, &extended(Access::Read)), Action::Read(b"k"));
-    for op in [set(true), Op::GetDelete, Op::SetPageRemove { from: 0, limit: 1 }, extended(Access::Remove)] {
+    assert_eq!(Action::of(&key, &Op::List(ListOp::Length)), Action::Read(b"k"));
+    for op in [
+        set(true),
+        Op::GetDelete,
+        Op::SetPageRemove { from: 0, limit: 1 },
+        Op::List(ListOp::Trim { start: 1, stop: 0 }),
+    ] {
         assert_eq!(Action::of(&key, &op), Action::ReadWrite(b"k"), "{op:?}");
     }
 }

@@ -10,7 +10,6 @@ use crate::data::acl::user::User;
 use crate::data::acl::{Action, Denial, Missing, catalog, equivalent, printable};
 use crate::data::id::hash64;
 use crate::data::op::Op;
-use crate::wire::carriers::op::{Decoded, carried_type, is_carrier};
 use crate::wire::proxy::Delegation;
 
 /// The longest part of a key or channel name that an error message or a log shows.
@@ -61,9 +60,9 @@ pub(crate) struct Caller(Arc<Inner>, Scope);
 
 /// Returns the Redis command that does the same as `op`, if there is one.
 fn equivalent_command(op: &Op) -> Option<&'static str> {
-    // The step of a transaction or script may contain any operation.
-    let is_step = is_carrier(op) && carried_type(op).is_none();
-    if is_step { None } else { equivalent::command(Decoded::new(op).operation(op)) }
+    let is_step =
+        matches!(op, Op::Flush(_) | Op::Step(_) | Op::FinishDelete | Op::SetQuickLength | Op::HashQuickLength);
+    if is_step { None } else { equivalent::command(op.operation()) }
 }
 
 impl Caller {

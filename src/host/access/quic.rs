@@ -20,6 +20,14 @@ pub(in crate::host) fn admit(access: &Access, link: &Link, message: &ClientFrame
     let checked = match message {
         // A certificate that names no user may read and write every key.
         ClientFrame::Request { .. } if link.user().is_none() => return true,
+        // No Redis command is equivalent to a request with an action or a step role, and its reply may contain any value.
+        ClientFrame::Request { request, terms, .. } if !request.is_plain() => {
+            let compares = terms.as_ref().is_some_and(|terms| terms.if_equal.is_some());
+            match request.is_read() && !compares {
+                true => check(Action::Read(&request.key.bytes), "read"),
+                false => check(Action::ReadWrite(&request.key.bytes), "write"),
+            }
+        }
         ClientFrame::Request { request, terms, .. } => {
             let (caller, key) = (access.link(link).performing(&request.op), &request.key);
             match terms.as_ref().and_then(|terms| terms.if_equal.as_ref()) {

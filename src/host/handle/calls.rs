@@ -9,7 +9,7 @@ use crate::host::reply::Requester;
 
 impl Handle {
     pub(super) fn enter_call(&self, parts: Vec<(Request, Part)>) {
-        let payload_bytes: usize = parts.iter().map(|(request, _)| request.op.payload_bytes()).sum();
+        let payload_bytes: usize = parts.iter().map(|(request, _)| request.payload_bytes()).sum();
         let is_ordinary = payload_bytes < parts.len() * SMALL_BYTES
             && !self.has_departed()
             && self.knows_record()

@@ -5,11 +5,11 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 
 use super::Handle;
+use crate::data::bundle::Decline;
 use crate::data::op::{Key, Op, Response};
 use crate::host::locks::lock_anyway as lock;
 use crate::node::coordinator::unit::bundle::{Destination, Interpreter, Output};
 use crate::node::coordinator::unit::trial::Halt;
-use crate::wire::bundle::Decline;
 
 /// The interpreter of one lane. An empty slot declines every script.
 #[derive(Default)]

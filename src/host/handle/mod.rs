@@ -54,7 +54,6 @@ use crate::wire::message::Refusal;
 use crate::wire::peer_frame::{MessageBatch, PeerFrame};
 use crate::wire::shard_message::Message;
 use crate::wire::status::KeyStatus;
-use crate::wire::unit::Envelope;
 
 pub(crate) use machine::MachineStats;
 
@@ -282,7 +281,7 @@ impl Handle {
         under_way.native = Some(NativeObservation::begin(self.telemetry(), &request, promise, now_us));
         let reply = ReplyTo::Native { link, ticket, under_way };
         let reply = match request.op {
-            Op::Delete => {
+            Op::Delete if request.is_plain() => {
                 let (handle, request) = (self.clone(), Box::new(request.clone()));
                 ReplyTo::Delete { request, handle, reply: Box::new(reply) }
             }
@@ -326,16 +325,17 @@ impl Handle {
         if refusal.is_none() && !self.knows_record() {
             return requester.refuse(self.record_unknown(), now_us);
         }
-        let refusal = refusal.or_else(|| Self::envelope_error(&request.op, &requester.reply));
+        let refusal = refusal.or_else(|| Self::action_error(&request, &requester.reply));
         // A local frontend reads reserved keys to recover a pop. Its clients can name only numbered namespaces.
         let is_own_read = request.key.namespace == REPLIES
+            && request.is_plain()
             && matches!(
                 (&request.op, &requester.reply),
                 (Op::Get | Op::HashPage { .. }, ReplyTo::Door { sole: true, .. })
             );
         let refusal = refusal.or_else(|| check_namespace(request.key.namespace).err().filter(|_| !is_own_read));
         let compared = requester.terms.as_ref().and_then(|terms| terms.if_equal.as_ref());
-        let payload_bytes = request.op.payload_bytes() + compared.map_or(0, |value| value.len());
+        let payload_bytes = request.payload_bytes() + compared.map_or(0, |value| value.len());
         let bytes = if payload_bytes < SMALL_BYTES { 0 } else { payload_bytes };
         // Client requests may use only half of the allowance, so that peer messages always have room.
         let has_room = || bytes == 0 || self.has_room_within(self.inner.waiting_bytes_max / 2, lane, bytes);
@@ -348,10 +348,10 @@ impl Handle {
         }
     }
 
-    /// Returns an error if `op` is part of a transaction or script, and the sender is not a local frontend. Only those
-    /// check the access rules for the wrapped operation.
-    fn envelope_error(op: &Op, reply: &ReplyTo) -> Option<RequestError> {
-        let is_refused = Envelope::is_in(op) && !matches!(reply, ReplyTo::Door { sole: true, .. });
+    /// Returns an error if `request` is part of a transaction or script, and the sender is not a local frontend. Only those
+    /// check the access rules for a unit's commands.
+    fn action_error(request: &Request, reply: &ReplyTo) -> Option<RequestError> {
+        let is_refused = request.action.is_some() && !matches!(reply, ReplyTo::Door { sole: true, .. });
         is_refused.then_some(RequestError::BadContext)
     }
 

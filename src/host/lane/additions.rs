@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::data::op::{Op, Request};
+use crate::data::op::Request;
 use crate::data::path::key_hash;
 use crate::data::terms::{Terms, UnitAction};
+use crate::data::unit::Action;
 use crate::host::fast_hash::FastMap;
 use crate::host::wakeups::{Wakeups, may_wake};
-use crate::wire::carriers::op::{Decoded, is_carrier};
-use crate::wire::unit::{Action, Envelope};
 
 /// A serial unit that has not ended after this time can never commit.
 const UNIT_US_MAX: u64 = 30_000_000;
@@ -22,17 +21,20 @@ pub(super) struct Additions {
     running: FastMap<u64, Vec<u64>>,
     /// By open serial unit, with the time of its first addition. Its writes become visible only at its commit.
     drafted: FastMap<u64, (u64, BTreeSet<u64>)>,
-    /// The writes of transactions and scripts, by ticket. A bundle has further keys, which only a waiter makes worth decoding.
-    envelopes: FastMap<u64, Op>,
+    /// The actions of the bundles that may add, by ticket. A bundle has further keys, which only a waiter makes worth hashing.
+    bundles: FastMap<u64, Arc<Action>>,
     answered: Vec<u64>,
 }
 
 impl Additions {
     #[inline]
-    pub fn start(&mut self, ticket: u64, Request { key, op, .. }: &Request, terms: Option<&Terms>, now_us: u64) {
-        // A needless wake-up costs less than decoding every operation. A value of another type ends a key's emptiness too.
-        let may_add = (is_carrier(op) || self.wakeups.is_used()) && may_wake(op);
-        self.envelopes.extend((may_add && Envelope::is_in(op)).then(|| (ticket, op.clone())));
+    pub fn start(&mut self, ticket: u64, request: &Request, terms: Option<&Terms>, now_us: u64) {
+        // A value of another type ends a key's emptiness too, which matters only once the node has had a waiter.
+        let (key, may_add_elements) = (&request.key, request.op.has_typed_operation() || !request.is_plain());
+        let may_add = (may_add_elements || self.wakeups.is_used()) && may_wake(request);
+        if may_add && request.bundle().is_some() {
+            self.bundles.extend(request.action.clone().map(|action| (ticket, action)));
+        }
         match terms.and_then(|terms| terms.step.as_ref()).map(|step| (step.unit, &step.action)) {
             None if may_add => drop(self.running.insert(ticket, vec![key_hash(key)])),
             Some((unit, UnitAction::Run)) if may_add => {
@@ -50,9 +52,8 @@ impl Additions {
     /// Records a response. An error counts too, because the write may have been applied.
     #[inline]
     pub fn finish(&mut self, ticket: u64) {
-        if let Some(op) = self.envelopes.remove(&ticket).filter(|_| self.wakeups.is_used())
-            && let Ok((_, Some(action))) = Decoded::open(&op)
-            && let Action::Bundle(bundle) = *action
+        if let Some(action) = self.bundles.remove(&ticket).filter(|_| self.wakeups.is_used())
+            && let Action::Bundle(bundle) = &*action
         {
             self.answered.extend(bundle.work.keys().map(key_hash));
         }

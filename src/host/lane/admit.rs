@@ -26,7 +26,6 @@ use crate::node::replica::Overlay;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Refusal, Ticket};
 use crate::wire::shard_message::Message;
-use crate::wire::unit::Envelope;
 
 /// While requests are waiting to start, the shard's task checks this often whether they have expired or may start.
 const POLL_US: u64 = 5_000;
@@ -104,7 +103,7 @@ struct RunningRead {
 
 impl Pending {
     fn is_cancelled(&self) -> bool {
-        self.requester.is_cancelled(self.request.op.is_read())
+        self.requester.is_cancelled(self.request.is_read())
     }
 }
 
@@ -216,7 +215,7 @@ impl Lane {
             may_start &= terms.max_age_ms.is_none() || client.requester.reply.arrived_us() <= now.mono_us;
         }
         // A transaction or script that has begun holds its key, and shedding a command would leave it half done.
-        if may_start || Envelope::continues_unit(&client.request.op) {
+        if may_start || client.request.continues_unit() {
             return self.start_or_defer(now, client, 0, overlay, out);
         }
         let kind = if client.requester.reply.is_sole() { ClientKind::Waiting } else { ClientKind::Retrying };
@@ -364,8 +363,7 @@ impl Lane {
         }
         let is_large = read.is_some_and(|read| read.reserved_bytes > 0);
         // Waiting for a key is not load, so it must not keep requests for other keys from starting. A bundle of writes is.
-        let waits_for_key =
-            Envelope::is_in(&request.op) && request.op.is_read() && !Envelope::continues_unit(&request.op);
+        let waits_for_key = request.action.is_some() && request.is_read() && !request.continues_unit();
         // Nor is waiting for a vote: one round serves all the serial commands that have reached the leader.
         let is_serial = terms.as_deref().and_then(Terms::is_serial);
         let is_serial = is_serial.unwrap_or_else(|| self.core.shard.view().is_serial(&request.key));
@@ -608,7 +606,7 @@ fn peer_read(message: &Message) -> Option<(Ticket, u64)> {
 
 /// Returns the hash of key and kind of operation under which a read's reply size is remembered; `None` for a mutation.
 fn request_fingerprint(request: &Request) -> Option<u64> {
-    request.op.is_read().then(|| fingerprint(&request.key, (false, discriminant(&request.op))))
+    request.is_read().then(|| fingerprint(&request.key, (false, request.size_class())))
 }
 
 /// Hashes a key and a kind of read, to identify reads that probably have replies of the same size. A collision only

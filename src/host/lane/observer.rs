@@ -14,6 +14,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::traced::{Asked, Outcome};
+use crate::data::bundle::{COMMANDS_MAX, Work};
 use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{Key, Request, Response};
 use crate::host::clock;
@@ -22,13 +23,10 @@ use crate::host::telemetry::{BatchHistory, BatchTime, Phases, Span, SpanKind, Te
 use crate::node::effects::{Effects, Outgoing};
 use crate::node::event::{ClientRequest, Received};
 use crate::node::io::RequestTicket;
-use crate::wire::bundle::{COMMANDS_MAX, Work};
-use crate::wire::carriers::op::Decoded;
 use crate::wire::levels::{LevelBody, LevelMessage};
 use crate::wire::message::{Body, Role, Ticket};
 use crate::wire::shard_message::Message;
 use crate::wire::trace::{TraceContext, TracedTicket};
-use crate::wire::unit::Action;
 use crate::wire::write_batch::{Part, WriteBatch};
 
 /// The most requests, and the most messages to peers, that one lane traces at a time.
@@ -87,8 +85,7 @@ pub(super) struct Observer {
 }
 
 fn bundled_ids(request: &Request) -> Vec<OpId> {
-    let action = Decoded::open(&request.op).ok().and_then(|(_, action)| action);
-    let (Some(Action::Bundle(bundle)), Some(op_id)) = (action.as_deref(), request.op_id) else { return Vec::new() };
+    let (Some(bundle), Some(op_id)) = (request.bundle(), request.op_id) else { return Vec::new() };
     match &bundle.work {
         Work::Commands(commands) => commands.iter().filter_map(|command| command.op_id).collect(),
         Work::Script { .. } => (0..COMMANDS_MAX).map(|index| op_id.of_command(index)).collect(),
@@ -206,7 +203,7 @@ impl Observer {
         batch_us: u64,
         out: &Effects,
     ) -> Option<Cause> {
-        span.set("tidewater.operation", op_name(&request.op));
+        span.set("tidewater.operation", op_name(request));
         let partition = self.telemetry.view().partition_of(&request.key.bytes);
         span.set("tidewater.partition", u64::from(partition.0));
         self.telemetry.describe_key(&mut span, &request.key.bytes);

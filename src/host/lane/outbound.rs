@@ -251,7 +251,7 @@ pub(crate) fn encoded_size(message: &Message) -> usize {
         }
         Some(LevelBody::Forwarding(passed)) => {
             let reply = passed.response().and_then(|response| response.result.as_ref().ok());
-            let request_bytes = passed.request().map_or(0, |it| it.key.bytes.len() + it.op.payload_bytes());
+            let request_bytes = passed.request().map_or(0, |it| it.key.bytes.len() + it.payload_bytes());
             return 256 + request_bytes + reply.map_or(0, reply_bytes);
         }
         _ => {}
@@ -260,7 +260,7 @@ pub(crate) fn encoded_size(message: &Message) -> usize {
     let Some(body) = message.body() else {
         let command = message.serial().and_then(SerialBody::forwarded).and_then(Forwarded::request);
         return match (command, message.serial()) {
-            (Some(request), _) => 1024 + request.op.payload_bytes(),
+            (Some(request), _) => 1024 + request.payload_bytes(),
             (_, Some(SerialBody::Ask { question: Question::Accept { proposal, .. }, .. })) => {
                 1024 + proposal.deltas.iter().map(|delta| delta.bytes()).sum::<usize>()
             }
@@ -272,7 +272,7 @@ pub(crate) fn encoded_size(message: &Message) -> usize {
         Body::ReadReply { .. } | Body::ForwardReply { .. } => reply_size(),
         Body::Forward { request, extra, .. } => {
             let fixed = if extra.is_some() { 1024 } else { 128 };
-            fixed + request.key.bytes.len() + request.op.payload_bytes()
+            fixed + request.key.bytes.len() + request.payload_bytes()
         }
         Body::Repair { .. } => 1024,
         Body::Scan { .. } => 48,

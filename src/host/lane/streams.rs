@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use super::outbound::{encoded_size, reply_payload_bytes};
+use crate::data::bundle;
 use crate::data::collect::CollectTree;
 use crate::data::id::{NodeId, Partition};
 use crate::host::admission::LARGE_BYTES;
 use crate::net::link::Route;
 use crate::node::effects::Outgoing;
 use crate::node::io::Traffic;
-use crate::wire::bundle;
 use crate::wire::carriers::probe;
 use crate::wire::forwarding::{Forwarding, ForwardingBody};
 use crate::wire::frame::Class;

@@ -5,12 +5,9 @@ use std::fmt::Write;
 use crate::data::acl::printable;
 use crate::data::consistency::{Ack, Receipt};
 use crate::data::id::NodeId;
-use crate::data::op::Op;
+use crate::data::op::{Op, Request};
 use crate::data::step::StepOp;
-use crate::data::types::Type;
 use crate::ring::view::View;
-use crate::wire::carriers::op::{carried_type, is_carrier, is_finish_delete, is_flush};
-use crate::wire::carriers::step_role::StepRole;
 
 /// Keys are shortened to this many bytes.
 pub(super) const KEY_BYTES_MAX: usize = 128;
@@ -65,24 +62,18 @@ macro_rules! operations {
 
         /// Returns the position of the operation's name in [`OP_NAMES`].
         #[inline]
-        pub(super) fn op_index(op: &Op) -> usize {
-            if let Some((_, inner)) = StepRole::of(op) {
-                return op_index(&inner);
-            }
-            let index = match op {
-                _ if is_carrier(op) => match carried_type(op) {
-                    Some(Type::SortedSet) => OpIndex::SortedSet,
-                    Some(Type::HyperLogLog) => OpIndex::HyperLogLog,
-                    Some(Type::List) => OpIndex::List,
-                    Some(Type::Stream) => OpIndex::Stream,
-                    _ if is_finish_delete(op) => OpIndex::DeleteRest,
-                    _ if is_flush(op) => OpIndex::Delete,
-                    _ => match StepOp::of(op) {
-                        Some(StepOp::ConfirmKey | StepOp::ConfirmMembers(_)) => OpIndex::Exists,
-                        Some(StepOp::RemoveAllButOne { .. } | StepOp::RemoveLast { .. }) => OpIndex::DeleteRest,
-                        None => OpIndex::Transaction,
-                    },
-                },
+        pub(super) fn op_index(request: &Request) -> usize {
+            let index = match request.op {
+                _ if request.action.is_some() => OpIndex::Transaction,
+                Op::Sorted(_) => OpIndex::SortedSet,
+                Op::HyperLogLog(_) => OpIndex::HyperLogLog,
+                Op::List(_) => OpIndex::List,
+                Op::Stream(_) | Op::Group(_) => OpIndex::Stream,
+                Op::Flush(_) => OpIndex::Delete,
+                Op::Step(StepOp::ConfirmKey | StepOp::ConfirmMembers(_)) => OpIndex::Exists,
+                Op::Step(StepOp::RemoveAllButOne { .. } | StepOp::RemoveLast { .. }) | Op::FinishDelete => OpIndex::DeleteRest,
+                Op::SetQuickLength => OpIndex::SetLength,
+                Op::HashQuickLength => OpIndex::HashLength,
                 $(Op::$variant { .. } => OpIndex::$variant),+
             };
             index as usize
@@ -100,8 +91,8 @@ operations! {
     SetPageRemove "set_page_remove", HashPageRemove "hash_page_remove", DeleteRest "delete_rest",
 }
 
-pub(in crate::host) fn op_name(op: &Op) -> &'static str {
-    OP_NAMES[op_index(op)]
+pub(in crate::host) fn op_name(request: &Request) -> &'static str {
+    OP_NAMES[op_index(request)]
 }
 
 #[cfg(test)]

@@ -31,11 +31,11 @@ impl NativeObservation {
         promise: Option<Promise>,
         now_us: u64,
     ) -> Box<Self> {
-        let command = COMMANDS[op_index(&request.op)];
+        let command = COMMANDS[op_index(request)];
         Box::new(Self {
             telemetry: telemetry.clone(),
             command,
-            access: Access::new(&request.consistency, !request.op.is_read(), promise),
+            access: Access::new(&request.consistency, !request.is_read(), promise),
             key: request.key.bytes.clone(),
             began_us: now_us,
             span: telemetry.sample(command, || None, now_us),

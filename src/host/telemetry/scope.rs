@@ -135,7 +135,7 @@ pub(in crate::host) fn scoped_reply(request: &Request, promise: Option<Promise>,
         *strongest = promise.max(*strongest);
     }
     if let Some(summary) = &scope.summary {
-        let (mut summary, is_write) = (lock(summary), !request.op.is_read());
+        let (mut summary, is_write) = (lock(summary), !request.is_read());
         summary.key.get_or_insert_with(|| request.key.bytes.clone());
         if summary.access.is_none_or(|access| is_write && !access.is_write) {
             summary.access = Some(Access::new(&request.consistency, is_write, promise));

@@ -23,9 +23,8 @@ use super::locks::lock_anyway as lock;
 use super::peers::Peers;
 use crate::data::collect::CollectTree;
 use crate::data::id::{NodeId, hash64, mix64};
-use crate::data::op::Op;
+use crate::data::op::{Op, Request};
 use crate::ring::view::View;
-use crate::wire::carriers::op::is_group_op;
 use crate::wire::frame::Class;
 use crate::wire::peer_frame::PeerFrame;
 use crate::wire::relay::{RelayMessage, WakeUp};
@@ -53,10 +52,10 @@ fn group_hashes(key_hash: u64) -> RangeInclusive<u64> {
     first..=(first | u64::from(u32::MAX))
 }
 
-/// Returns true if `op` may end a wait. A group's read is a write too, and must not wake its own waiter.
+/// Returns true if `request` may end a wait. A waiter's read of a group is a write too, and must not wake that waiter.
 #[inline]
-pub(crate) fn may_wake(op: &Op) -> bool {
-    !op.is_read() && !op.only_removes() && !is_group_op(op)
+pub(crate) fn may_wake(request: &Request) -> bool {
+    request.asks_for_room() && (request.action.is_some() || !matches!(request.op, Op::Group(_)))
 }
 
 #[derive(Default)]

@@ -9,12 +9,12 @@ use super::quorum::Quorum;
 use super::request::{InFlightRequest, Stage};
 use super::stand_ins::{check_reachable, fallbacks_for_down_owners};
 use super::{ack, owners};
+use crate::data::bundle::Verdict;
 use crate::data::choices::check_fallback;
 use crate::data::consistency::{Ack, Consistency, Level, Receipt};
 use crate::data::op::{Reply, RequestError};
 use crate::node::health::Health;
 use crate::node::injected_bugs::InjectedBug;
-use crate::wire::bundle::Verdict;
 
 /// The state of a request's fallback level.
 #[derive(Clone, Copy, Default)]

@@ -11,11 +11,11 @@ use super::retry::first_reply::Recall;
 use super::unit::lock::Occasion;
 use super::unit::trial::Done;
 use super::write::build::{PreRead, StoredWrite};
+use crate::data::bundle::{Decline, Verdict};
 use crate::data::failure::Overload;
 use crate::data::object::Object;
 use crate::data::op::{Reply, RequestError};
 use crate::storage::StoreError;
-use crate::wire::bundle::{Decline, Verdict};
 use crate::wire::message::Ticket;
 
 /// What happens next to a request. `Lifecycle::run` has one arm for each variant.
@@ -116,6 +116,6 @@ impl InFlightRequest {
 
     /// Tells the driver of a bundle that none of its commands has run.
     pub(super) fn decline(self: Box<Self>, reason: Decline) -> Next {
-        Next::Finish(self, Ok(Verdict::Declined(reason).to_reply()))
+        Next::Finish(self, Ok(Verdict::Declined(reason).into()))
     }
 }

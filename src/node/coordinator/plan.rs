@@ -1,8 +1,8 @@
-//! Public wrappers for the rules in `node::types`, each of which decodes its [`Op`]. A request is planned in `write::build`.
+//! Public wrappers for the rules in `node::types`, each of which takes an [`Op`]. A request is planned in `write::build`.
 
 use crate::data::mutation::Mutation;
 use crate::data::object::Object;
-use crate::data::op::{Key, Op, Reply, Request, RequestError};
+use crate::data::op::{Key, Op, Reply, RequestError};
 use crate::data::path::Component;
 use crate::node::replica::DotAllocator;
 use crate::node::types::facts::Found;
@@ -12,38 +12,37 @@ pub use crate::node::types::key::{hides_some, kind};
 use crate::node::types::mutations::Mutations;
 use crate::node::types::needs::{Handling, Needs};
 pub use crate::node::types::traces::Traces;
-use crate::wire::carriers::op::Decoded;
 use crate::wire::message::Scope;
 
 pub(crate) fn needs(op: &Op) -> Needs {
-    Decoded::new(op).operation(op).needs()
+    op.operation().needs()
 }
 
 /// Returns the rows that an operation must read.
 pub fn scope(op: &Op, reach: Reach) -> Scope {
-    Decoded::new(op).operation(op).scope(reach)
+    op.operation().scope(reach)
 }
 
 /// Returns the part of the key to read after `reach`, or `None` if `object` is sufficient. `more` is true if the key
 /// may have rows beyond `reach`.
 pub fn further(op: &Op, reach: Reach, object: &Object, more: bool, wall_ms: u64) -> Option<Reach> {
-    Decoded::new(op).operation(op).further(reach, object, more, wall_ms)
+    op.operation().further(reach, object, more, wall_ms)
 }
 
 /// Computes the reply to a read. For a page of a collection, `next` is the cursor of the next page.
 pub fn answer(op: &Op, key: &Key, object: &Object, next: Option<u64>, wall_ms: u64) -> Reply {
-    Decoded::new(op).operation(op).answer(&Found { next, ..Found::whole(key, object, wall_ms) })
+    op.operation().answer(&Found { next, ..Found::whole(key, object, wall_ms) })
 }
 
 /// Computes the mutations and the reply of a write. The list is empty if the write has no effect.
 pub fn plan(op: &Op, facts: &Facts, mint: &mut DotAllocator) -> Result<(Vec<Mutation>, Reply), RequestError> {
     let mut out = Mutations::new(mint);
-    Decoded::new(op).operation(op).plan(&mut out, facts).map(|reply| (out.list, reply))
+    op.operation().plan(&mut out, facts).map(|reply| (out.list, reply))
 }
 
 /// Returns the reply to a retry of an applied write, or `None` if the original reply cannot be reconstructed.
 pub fn repeated(op: &Op, key: &Key, object: &Object, wall_ms: u64, traces: &Traces) -> Option<Reply> {
-    Decoded::new(op).operation(op).duplicate_reply(&Found::whole(key, object, wall_ms), traces)
+    op.operation().duplicate_reply(&Found::whole(key, object, wall_ms), traces)
 }
 
 /// Returns `WrongType` if the key has live rows of another data type and none of the operation's own. `mine` is true if
@@ -65,11 +64,6 @@ pub fn judges_kinds(op: &Op) -> bool {
 /// Returns true for a `SET` whose effect does not depend on the previous string value.
 pub fn is_blind(op: &Op) -> bool {
     needs(op).replaces() && !needs_pre_read(op)
-}
-
-/// Returns true if the request should go to the key's first reachable owner, even from another owner.
-pub fn prefers_first_owner(request: &Request) -> bool {
-    needs(&request.op).prefers_first_owner(request.alike)
 }
 
 /// Returns the row kinds of a key that an operation works on; `None` means all kinds.

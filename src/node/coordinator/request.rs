@@ -35,7 +35,6 @@ use crate::node::removal_notes::Removed;
 use crate::node::types::facts::Reach;
 use crate::node::types::needs::{Handling, Needs};
 use crate::node::types::walk::{Narrowed, Walk};
-use crate::wire::carriers::op::Decoded;
 use crate::wire::message::{LogRow, RepairRow, Scope};
 
 /// A request between admission and reply.
@@ -43,8 +42,6 @@ pub struct InFlightRequest {
     pub origin: Origin,
     /// The client's request. A retry clears `fresh`, and a fallback level replaces `consistency`. `for_owner` builds the forwarded form.
     pub request: Request,
-    /// The operation that `request` carries in encoded form, if any. [`InFlightRequest::operation`] reads it.
-    pub decoded: Decoded,
     pub needs: Needs,
     pub partition: Partition,
     /// The epoch (version) of the cluster configuration when the request was admitted.
@@ -184,7 +181,7 @@ pub struct Provisional {
 
 impl InFlightRequest {
     pub fn operation(&self) -> Operation<'_> {
-        self.decoded.operation(&self.request.op)
+        self.request.op.operation()
     }
 
     /// Returns true if the next read phase will be combined with another one.

@@ -8,7 +8,7 @@ use super::context::RequestContext;
 use super::request::InFlightRequest;
 use crate::data::consistency::Level;
 use crate::data::id::NodeId;
-use crate::wire::unit::Action;
+use crate::data::unit::Action;
 
 impl InFlightRequest {
     /// Returns true if `owner` coordinates the request only after all owners in the client's zone.

@@ -7,19 +7,18 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::removal::{ALL_PARTS, Options, Removal};
 use super::{Flushes, Purpose, not_applied};
+use crate::data::bundle::Turn;
 use crate::data::consistency::{Consistency, Level};
 use crate::data::flush::Cutoff;
 use crate::data::id::Partition;
 use crate::data::op::{Key, RequestError};
 use crate::data::terms::{Terms, UnitAction};
+use crate::data::unit::Action;
 use crate::node::context::ShardContext;
 use crate::node::effects::Effects;
 use crate::node::event::ClientRequest;
 use crate::node::io::RequestTicket;
 use crate::ring::view::View;
-use crate::wire::bundle::Turn;
-use crate::wire::carriers::op::Decoded;
-use crate::wire::unit::Action;
 
 /// The removal for a transaction or script waits this long for the key's lock, which the same unit may hold.
 const LOCK_WAIT_US: u64 = 150_000;
@@ -67,7 +66,7 @@ impl Held {
     fn options(&self, key: &Key, view: &View) -> Options {
         let (asked, replicas) = (self.call.request.consistency, view.layout.replicas);
         let (read, write) = match asked.write {
-            _ if self.call.request.op.is_read() => (asked.read, asked.read),
+            _ if self.call.request.is_read() => (asked.read, asked.read),
             Level::Any => (Level::Count(1), Level::Any),
             write if write.needed(replicas) <= asked.read.needed(replicas) => (write, write),
             write => (asked.read, write),
@@ -89,7 +88,7 @@ impl Held {
 
 /// Returns the source of a request and the keys that it observes. The commands under a lock need no removal, because the
 /// request for the lock has had one.
-fn subject(call: &ClientRequest, action: Option<&Action>) -> (Source, Vec<Key>) {
+fn subject(call: &ClientRequest) -> (Source, Vec<Key>) {
     let own = vec![call.request.key.clone()];
     if let Some(step) = call.terms.as_ref().and_then(|terms| terms.step.as_ref()) {
         return match &step.action {
@@ -100,7 +99,7 @@ fn subject(call: &ClientRequest, action: Option<&Action>) -> (Source, Vec<Key>) 
             UnitAction::Renew | UnitAction::Commit | UnitAction::Abort => (Source::Command, Vec::new()),
         };
     }
-    match action {
+    match call.request.action.as_deref() {
         None => (Source::Command, own),
         Some(
             Action::Lock { .. }
@@ -164,13 +163,12 @@ impl Flushes {
     /// Adds a client's request to the work that is ready, or holds it.
     pub fn admit(&mut self, cx: &mut ShardContext, call: ClientRequest) {
         // A bundle without locks may use any key of its slot. Its driver takes the locks instead.
-        let action = Decoded::open(&call.request.op).ok().and_then(|(_, action)| action);
-        if matches!(action.as_deref(), Some(Action::Bundle(bundle)) if matches!(bundle.turn, Turn::Free { .. }))
+        if call.request.bundle().is_some_and(|bundle| matches!(bundle.turn, Turn::Free { .. }))
             && self.records(cx.view.partition_of(&call.request.key.bytes)).next().is_some()
         {
             return cx.out.refuse(call.ticket, too_late());
         }
-        let (source, keys) = subject(&call, action.as_deref());
+        let (source, keys) = subject(&call);
         self.enter(cx, Held { call, source, keys, since_us: cx.now.mono_us, revision: self.gate.revision });
     }
 

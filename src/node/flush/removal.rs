@@ -1,14 +1,16 @@
 //! Applies a flush to one key, page by page.
 
+use std::sync::Arc;
+
 use crate::data::consistency::Consistency;
 use crate::data::flush::{Cutoff, FlushOp, KeyPart};
 use crate::data::id::OpId;
-use crate::data::op::{Key, Reply, Request, RequestError, Response};
+use crate::data::op::{Key, Op, Reply, Request, RequestError, Response};
 use crate::data::terms::Terms;
+use crate::data::unit::Action;
 use crate::node::event::ClientRequest;
 use crate::node::io::RequestTicket;
 use crate::wire::message::STEP_ROWS;
-use crate::wire::unit::{Action, Envelope};
 
 pub(super) const ALL_PARTS: &[KeyPart] = &[KeyPart::Members, KeyPart::Fields, KeyPart::Rest];
 /// The most members or fields that one request removes.
@@ -44,13 +46,9 @@ impl Removal {
     pub fn request(&self, ticket: RequestTicket, op_id: OpId) -> ClientRequest {
         let Options { consistency, terms, action } = self.options.clone();
         let op =
-            FlushOp { cutoff: self.cutoff.clone(), part: self.parts[0], from: self.from, limit: self.limit }.into_op();
-        let op = match action {
-            Some(action) => Envelope { action, op }.into_op(),
-            None => op,
-        };
-        let (timeout_us, op_id) = (self.timeout_us, Some(op_id));
-        let request = Request { consistency, timeout_us, op_id, ..Request::new(self.key.clone(), op) };
+            Op::from(FlushOp { cutoff: self.cutoff.clone(), part: self.parts[0], from: self.from, limit: self.limit });
+        let (timeout_us, op_id, action) = (self.timeout_us, Some(op_id), action.map(Arc::new));
+        let request = Request { consistency, timeout_us, op_id, action, ..Request::new(self.key.clone(), op) };
         ClientRequest { ticket, request, terms: terms.unless_default(), sole: true }
     }
 

@@ -174,7 +174,7 @@ impl Lane {
                 return Some(Obstacle::Outdated);
             }
             _ if self.shard.has_room => false,
-            Event::Request(call) => call.request.op.asks_for_room(),
+            Event::Request(call) => call.request.asks_for_room(),
             Event::Peer(received) => received.message.grows(),
             _ => false,
         };

@@ -12,6 +12,7 @@ use crate::data::failure::Invalid;
 use crate::data::op::{Reply, Request, RequestError};
 use crate::data::path::key_hash;
 use crate::data::stream::StreamError;
+use crate::data::stream_group::GroupReply;
 use crate::data::types::Type;
 use crate::node::replies::{ReplyRow, StoredReply, reserved_key};
 use crate::ring::slot::slot;
@@ -126,12 +127,21 @@ impl OldReply {
             Self::Pairs(pairs) => Reply::Pairs(pairs),
             Self::MemberPage { members, next } => Reply::MemberPage { members, next },
             Self::PairPage { pairs, next } => Reply::PairPage { pairs, next },
-            Self::Siblings { values, context } => Reply::Siblings { values, context },
+            Self::Siblings { values, context } => {
+                group_reply_in(&values, &context).map_or(Reply::Siblings { values, context }, Reply::from)
+            }
             Self::Kind(kind) => Reply::Kind(kind.map(OldKind::convert)),
             Self::Kinds(kinds) => Reply::Kinds(kinds.into_iter().map(OldKind::convert).collect()),
             Self::Deadline(at_ms) => Reply::Deadline(at_ms),
         }
     }
+}
+
+/// Returns the reply of a consumer group, which an earlier release has stored as the only sibling under a reserved context. No other
+/// write had such a reply.
+fn group_reply_in(values: &[Bytes], context: &[u8]) -> Option<GroupReply> {
+    let ([encoded], b"\xfftwx\x07") = (values, context) else { return None };
+    codec::decode_v7(encoded, codec::MESSAGE_BYTES_MAX).ok()
 }
 
 impl OldError {
@@ -236,6 +246,8 @@ mod tests {
     use super::*;
     use crate::data::context::Context;
     use crate::data::id::NodeId;
+    use crate::data::stream::{Entry, StreamId};
+    use crate::data::stream_group::{GroupAction, GroupOp};
     use crate::node::io::ShardOptions;
 
     fn decode<T: DeserializeOwned>(hex: &str) -> T {
@@ -270,6 +282,27 @@ mod tests {
             ("050e010101", Reply::Deadline(Some(Some(1)))),
         ] {
             assert_eq!(decode::<OldReply>(hex).convert(), reply);
+        }
+    }
+
+    /// The samples also pin the encoding of `GroupReply`, which stored replies contain.
+    #[test]
+    fn a_groups_reply_that_was_stored_as_a_sibling_gets_its_variant() {
+        let (id, group) = (StreamId { ms: 1, seq: 2 }, Bytes::from("g"));
+        let entries = vec![Entry { id, value: "v".into() }];
+        let rest = Box::new(GroupOp { group, action: GroupAction::Destroy });
+        for (encoded, reply) in [
+            (&[7, 0][..], GroupReply::NoStream),
+            (&[7, 1], GroupReply::NoGroup),
+            (&[7, 2, 9], GroupReply::Count(9)),
+            (&[7, 3, 9, 1, b'g', 2], GroupReply::Partial { count: 9, rest }),
+            (
+                &[7, 4, 1, 1, 2, 1, b'v', 1, 1, 2, 1, 2, 1],
+                GroupReply::Delivered { entries, deleted: vec![id], next: id, is_new_consumer: true },
+            ),
+        ] {
+            let value = [&[5, 0, 11, 1, encoded.len() as u8][..], encoded, b"\x05\xfftwx\x07", &[0, 0]].concat();
+            assert_eq!(StoredReply::decode(&value, None).map(|stored| stored.result), Some(Ok(reply.into())));
         }
     }
 

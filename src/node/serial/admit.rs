@@ -10,23 +10,21 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::types::check_sizes;
 use crate::ring::view::View;
 use crate::storage::StoreError;
-use crate::wire::carriers::op::Decoded;
 use crate::wire::serial::{Call, Task};
-use crate::wire::unit::Envelope;
 
 /// Returns true if the request is serial, either by its terms or by the policy of its key.
 pub(crate) fn applies(request: &Request, terms: &Terms, view: &View) -> Result<bool, TermsError> {
-    let (has_policy, in_plain_unit) = (view.is_serial(&request.key), Envelope::is_in(&request.op));
+    let (has_policy, in_plain_unit) = (view.is_serial(&request.key), request.action.is_some());
     let is_serial = terms.step.is_some() || terms.serial.unwrap_or(has_policy && !in_plain_unit);
-    let is_plain_set = matches!(request.op, Op::Set { condition: Condition::Always, .. });
+    let is_plain_set = request.is_plain() && matches!(request.op, Op::Set { condition: Condition::Always, .. });
     let conflict = match terms {
         Terms { serial: Some(true), max_age_ms: Some(_), .. } => "SERIAL cannot be combined with MAXAGE",
         Terms { serial: Some(true), session: Some(_), .. } => "SERIAL cannot be combined with SESSION",
-        Terms { max_age_ms: Some(_), .. } if !request.op.is_read() => "MAXAGE applies only to reads",
+        Terms { max_age_ms: Some(_), .. } if !request.is_read() => "MAXAGE applies only to reads",
         Terms { if_equal: Some(_), .. } if !is_serial => "IFEQ needs SERIAL yes, or a serial policy for the key",
         Terms { if_equal: Some(_), .. } if !is_plain_set => "IFEQ applies only to a SET without NX or XX",
         _ if is_serial && in_plain_unit => "a serial command cannot be part of a plain transaction or script",
-        _ if has_policy && !is_serial && !request.op.is_read() => "a policy requires writes to this key to be serial",
+        _ if has_policy && !is_serial && !request.is_read() => "a policy requires writes to this key to be serial",
         _ => return Ok(is_serial),
     };
     Err(TermsError::Conflict(conflict.into()))
@@ -39,10 +37,10 @@ impl Serial {
         let terms = terms.map(|terms| *terms).unwrap_or_default();
         let checked = check(cx, &request, &terms);
         let Terms { session, max_age_ms, if_equal, step, .. } = terms;
-        cx.stats.add(if request.op.is_read() { "reads_total" } else { "writes_total" }, is_command(&step).into());
+        cx.stats.add(if request.is_read() { "reads_total" } else { "writes_total" }, is_command(&step).into());
         cx.stats.add("requests_by_level_total/serial", is_command(&step).into());
         let may_repeat = request.op_id.is_some() && (request.remember || step.is_none() && !(sole && request.fresh));
-        let stores_reply = may_repeat && !request.op.is_read() && !cx.has_bug(InjectedBug::RepliesNotStored);
+        let stores_reply = may_repeat && !request.is_read() && !cx.has_bug(InjectedBug::RepliesNotStored);
         let (partition, timeout_us) = (cx.view.partition_of(&request.key.bytes), request.timeout_us);
         let mut call = Box::new(Call { request, if_equal, stores_reply });
         // The leader finds every earlier attempt by itself.
@@ -79,9 +77,8 @@ fn check(cx: &SerialContext, request: &Request, terms: &Terms) -> Result<(), Req
     if size > options.key_size_max {
         return Err(RequestError::KeyTooLarge { size, limit: options.key_size_max });
     }
-    let decoded = Decoded::new(&request.op);
-    decoded.check()?;
-    decoded.operation(&request.op).check(options)?;
+    request.check_form()?;
+    request.op.operation().check(options)?;
     if let (Op::Set { value, .. }, Some(expected)) = (&request.op, &terms.if_equal) {
         // Both strings must fit in one message.
         check_sizes([value.len() + expected.len()], options)?;

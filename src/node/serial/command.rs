@@ -103,7 +103,7 @@ impl Command {
     /// Returns true if the command can change replicas.
     pub fn writes(&self) -> bool {
         match &self.task {
-            Task::Single(call) => !call.request.op.is_read(),
+            Task::Single(call) => !call.request.is_read(),
             Task::Step(_, step) => step.action == UnitAction::Commit,
             Task::Settle => false,
         }
@@ -111,14 +111,14 @@ impl Command {
 
     /// Returns true if the command must be refused when disk space is low.
     pub fn asks_for_room(&self) -> bool {
-        self.request().is_some_and(|request| request.op.asks_for_room())
+        self.request().is_some_and(|request| request.asks_for_room())
     }
 
     /// Returns true if the command may be sent again although an earlier attempt may have run. A second `Begin` could
     /// reopen a unit without its first writes, so no step of a unit qualifies.
     pub fn is_repeatable(&self) -> bool {
         match &self.task {
-            Task::Single(call) => call.stores_reply || call.request.op.is_read(),
+            Task::Single(call) => call.stores_reply || call.request.is_read(),
             Task::Step(..) => false,
             Task::Settle => true,
         }

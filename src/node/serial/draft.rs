@@ -22,7 +22,6 @@ use crate::data::path::{Component, Path, key_prefix, lookup_key};
 use crate::data::row::{Deadline, Generation, Put, Row};
 use crate::data::section::Section;
 use crate::data::stream::StreamOp;
-use crate::data::types::Type;
 use crate::node::coordinator::{Attachment, Coordinator, Origin, ShardState, check_op_id};
 use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
@@ -38,7 +37,6 @@ use crate::ring::record::Record;
 use crate::ring::view::View;
 use crate::storage::{Buffered, Space, StoreError};
 use crate::wire::carriers::first_reply::CARRIED_BYTES_MAX;
-use crate::wire::carriers::op::{Decoded, carried_type};
 use crate::wire::carriers::stretch::{Part, Stretch};
 use crate::wire::message::PAGE_BYTES;
 use crate::wire::message::Scope;
@@ -239,7 +237,7 @@ impl Draft {
         let clocks = Clocks::new(cx, sender_ms, self.time_ms);
         let mut result = self.execute_if_equal(cx, call, clocks)?;
         result.iter_mut().for_each(|reply| clocks.to_sender(reply));
-        let unchanged = self.position == before && !request.op.is_read();
+        let unchanged = self.position == before && !request.is_read();
         self.review_expiry(cx, &request.key, self.position > before)?;
         let reply = StoredReply { result, unchanged, place: Some(self.place()) };
         if let Attempt::First { is_checked } = attempt {
@@ -280,7 +278,8 @@ impl Draft {
         clocks.to_serial(&mut request.op);
         // The expiry removes all entries at one position, and garbage collection frees their space. It would also hide a
         // concurrent plain write, which only a policy rules out.
-        if request.op == Op::Delete && cx.view.is_serial(&request.key) && self.is_large(cx, &request.key)? {
+        let is_delete = request.op == Op::Delete && request.is_plain();
+        if is_delete && cx.view.is_serial(&request.key) && self.is_large(cx, &request.key)? {
             request.op = Op::SetDeadline { at_ms: Some(ENDED_MS), condition: DeadlineCondition::Always };
         }
         self.execute(cx, request)
@@ -325,11 +324,8 @@ impl Draft {
     /// Makes sure that the entries which `request` adds to a stream are new to its groups. A restore can discard serial
     /// positions, and keep a plain delivery whose cursor has passed them. A policy rules out plain deliveries.
     fn rewind_groups(&mut self, cx: &mut SerialContext, Request { key, op, .. }: &Request) -> Result<(), StoreError> {
-        let adds = || {
-            let decoded = Decoded::new(op);
-            matches!(decoded.operation(op), Operation::Stream(StreamOp::Add { .. } | StreamOp::Import { .. }))
-        };
-        if carried_type(op) != Some(Type::Stream) || cx.view.is_serial(key) || !adds() {
+        let adds = matches!(op.operation(), Operation::Stream(StreamOp::Add { .. } | StreamOp::Import { .. }));
+        if !adds || cx.view.is_serial(key) {
             return Ok(());
         }
         let (part, expired) = (Part { section: Section::GROUPS, ..Part::default() }, Vec::new());

@@ -66,7 +66,7 @@ impl Reads {
     /// Returns true if a survey can answer `command`. The time to live of a key counts from the leader's clock.
     pub fn takes(&self, command: &Command) -> bool {
         let count = self.waiting.len() + self.surveys.iter().map(|survey| survey.commands.len()).sum::<usize>();
-        matches!(&command.task, Task::Single(call) if call.request.op.is_read() && call.request.op != Op::Deadline)
+        matches!(&command.task, Task::Single(call) if call.request.is_read() && call.request.op != Op::Deadline)
             && count < READS_MAX
     }
 

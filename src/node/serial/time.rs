@@ -32,7 +32,7 @@ pub(super) fn not_before(cx: &SerialContext, clock_ms: u64, chosen_ms: u64) -> u
 /// ID from `TW.ID` or HTTP may be much older than the command, whose expiry the frontend computes for each attempt.
 pub(super) fn sender_time_ms(task: &Task, wall_ms: u64) -> u64 {
     match task {
-        Task::Single(call) | Task::Step(call, _) if !call.request.alike && !call.request.op.is_read() => {
+        Task::Single(call) | Task::Step(call, _) if !call.request.alike && !call.request.is_read() => {
             call.request.op_id.map_or(wall_ms, |op_id| op_id.wall_ms())
         }
         _ => wall_ms,

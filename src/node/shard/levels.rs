@@ -82,7 +82,7 @@ impl Shard {
 
     /// Checks a request's terms, and returns true if the request is serial.
     fn is_serial(&self, now: Now, request: &Request, terms: &Terms) -> Result<bool, TermsError> {
-        if terms.max_age_ms.is_some() && !request.op.is_read() {
+        if terms.max_age_ms.is_some() && !request.is_read() {
             return Err(TermsError::Conflict("MAXAGE applies only to reads, and this command writes".into()));
         }
         if let Some(token) = &terms.session {

@@ -47,7 +47,7 @@ use std::sync::Arc;
 
 use crate::data::clock::Now;
 use crate::data::id::{Incarnation, NodeId, Partition, mix64};
-use crate::data::op::{Op, RequestError};
+use crate::data::op::{Request, RequestError};
 use crate::ring::lanes::LaneMap;
 use crate::ring::view::View;
 use crate::storage::{StoreError, Tables};
@@ -233,8 +233,8 @@ impl Shard {
         self.replica.clock.advance_to(wall_us);
     }
 
-    /// Returns the operations of the requests that this shard coordinates, and whether each is a repeated removal.
-    pub(crate) fn waiting_operations(&mut self) -> impl Iterator<Item = (&Op, bool)> {
+    /// Returns the requests that this shard coordinates, and whether each is a repeated removal.
+    pub(crate) fn waiting_requests(&mut self) -> impl Iterator<Item = (&Request, bool)> {
         self.coordinator.requests().operations()
     }
 

@@ -7,6 +7,7 @@ use super::dispatch::requested_abridgement;
 use crate::data::clock::Now;
 use crate::data::id::Partition;
 use crate::data::op::{Key, Op, Request};
+use crate::data::step::StepRole;
 use crate::node::event::Event;
 use crate::node::repair::pulls::row_page_bytes;
 use crate::node::replica::sync::digest::piece_extent;
@@ -15,13 +16,10 @@ use crate::node::replica::{Overlay, Replica};
 use crate::node::types::needs::{Handling, OwnRows};
 use crate::node::types::walk::WalkLimits;
 use crate::storage::StoreError;
-use crate::wire::carriers::op::Decoded;
-use crate::wire::carriers::step_role::StepRole;
 use crate::wire::control::HandoverBody;
 use crate::wire::message::{Body, STEP_ROWS};
 use crate::wire::serial::{SerialBody, Task};
 use crate::wire::shard_message::Message;
-use crate::wire::unit::Action;
 
 impl Shard {
     pub(crate) fn rehearse_event(&mut self, now: Now, event: &Event, overlay: &Overlay) -> Result<(), StoreError> {
@@ -40,28 +38,29 @@ impl Shard {
         request: &Request,
         overlay: &Overlay,
     ) -> Result<(), StoreError> {
-        let Ok((decoded, action)) = Decoded::open(&request.op) else { return Ok(()) };
-        let Some(Action::Bundle(bundle)) = action.as_deref() else {
-            return self.rehearse_op(now, &request.key, (&request.op, &decoded), overlay);
+        if request.check_form().is_err() {
+            return Ok(());
+        }
+        let Some(bundle) = request.bundle() else {
+            return self.rehearse_op(now, &request.key, (&request.op, request.step_role), overlay);
         };
         // A script's commands are unknown, so only the strings and the first rows of its keys are read.
         let get = Op::Get;
         let ops = bundle.work.commands().iter().map(|command| &command.op).chain(std::iter::repeat(&get));
         let commands = bundle.work.keys().zip(ops);
-        all(commands.map(|(key, op)| self.rehearse_op(now, key, (op, &Decoded::new(op)), overlay)))
+        all(commands.map(|(key, op)| self.rehearse_op(now, key, (op, None), overlay)))
     }
 
     fn rehearse_op(
         &mut self,
         now: Now,
         key: &Key,
-        (op, decoded): (&Op, &Decoded),
+        (op, role): (&Op, Option<StepRole>),
         overlay: &Overlay,
     ) -> Result<(), StoreError> {
-        let deleted_max =
-            if decoded.step_role() == Some(StepRole::Whole) { STEP_ROWS } else { self.options.entries_max };
-        let (operation, limits) = (decoded.operation(op), (WalkLimits::of(&self.options), deleted_max));
-        if decoded.check().is_err() || operation.check(&self.options).is_err() {
+        let deleted_max = if role == Some(StepRole::Whole) { STEP_ROWS } else { self.options.entries_max };
+        let (operation, limits) = (op.operation(), (WalkLimits::of(&self.options), deleted_max));
+        if operation.check(&self.options).is_err() {
             return Ok(());
         }
         let (needs, entries_max) = (operation.needs(), self.options.entries_max);

@@ -13,9 +13,7 @@ use crate::node::effects::Effects;
 use crate::node::io::RequestTicket;
 use crate::node::replica::Overlay;
 use crate::storage::StoreError;
-use crate::wire::carriers::op::Decoded;
 use crate::wire::message::{Body, PeerMessage, Role};
-use crate::wire::unit::{Action, Envelope};
 
 /// The most inputs and bytes that one shard holds, and the longest wait. A message beyond a limit gets no reply.
 const HELD_MAX: usize = 1_024;
@@ -107,11 +105,10 @@ impl Shard {
     /// Like [`Self::undecided_for`], for a request. A bundle may use any key of its partition.
     #[inline]
     pub(super) fn undecided_for_request(&mut self, now: Now, request: &Request) -> Option<u64> {
-        if self.serial.is_idle() || !Envelope::is_in(&request.op) {
+        if self.serial.is_idle() || request.action.is_none() {
             return self.undecided_for(now, &request.key);
         }
-        let action = Decoded::open(&request.op).ok().and_then(|(_, action)| action);
-        let key = (!matches!(action.as_deref(), Some(Action::Bundle(_)))).then_some(&request.key);
+        let key = request.bundle().is_none().then_some(&request.key);
         self.await_position(now, self.view.partition_of(&request.key.bytes), key)
     }
 

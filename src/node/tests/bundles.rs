@@ -6,10 +6,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 
 use super::{Cluster, ROUND_TRIP_US, put, text};
+use crate::data::bundle::{Bundle, COMMANDS_MAX, Command, Decline, Turn, Verdict, Work};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::id::{OpId, Partition};
 use crate::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, RequestError, Response, SetExpiry};
 use crate::data::terms::Terms;
+use crate::data::unit::{Action, Claim, LockId, Place};
 use crate::node::coordinator::unit::bundle::{Destination, Interpreter, Output};
 use crate::node::coordinator::unit::trial::Halt;
 use crate::node::injected_bugs::InjectedBug;
@@ -17,8 +19,6 @@ use crate::node::io::{RequestTicket, ShardOptions};
 use crate::ring::layout::Layout;
 use crate::ring::record::{Change, Phase, Record};
 use crate::ring::view::View;
-use crate::wire::bundle::{Bundle, COMMANDS_MAX, Command, Decline, Turn, Verdict, Work};
-use crate::wire::unit::{Action, Claim, Envelope, LockId, Place};
 
 /// Another key in the slot of `k`.
 const NEAR: &str = "{k}a";
@@ -92,8 +92,8 @@ impl Cluster {
 
     /// Sends an action from `driver` without letting time pass.
     fn act(&mut self, driver: usize, key: &str, action: Action, op: Op) -> RequestTicket {
-        let request = Request::new(Key::new(key.to_string()), Envelope { action, op }.into_op());
-        let op_id = self.next_op_id().filter(|_| !request.op.is_read());
+        let request = Request::new(Key::new(key.to_string()), op).with_action(action);
+        let op_id = self.next_op_id().filter(|_| !request.is_read());
         self.submit(driver, Request { op_id, ..request }, Terms::default())
     }
 
@@ -116,7 +116,7 @@ impl Cluster {
     }
 
     fn verdict(&mut self, ticket: RequestTicket) -> Verdict {
-        Verdict::of(&self.answer(ticket).0.result.unwrap()).unwrap()
+        Verdict::of(&self.answer(ticket).0.result.unwrap()).unwrap().clone()
     }
 
     fn run_bundle(&mut self, driver: usize, commands: Vec<(&'static str, Op)>) -> Verdict {
@@ -291,7 +291,7 @@ fn a_bundle_is_not_sent_to_an_owner_that_may_have_failed() {
         cluster.isolated = Some(0);
         cluster.tick(200);
         let ticket = cluster.send_bundle(1, Turn::Free { probe: None }, vec![("k", append())]);
-        let verdict = cluster.answer(ticket).0.result.ok().and_then(|reply| Verdict::of(&reply));
+        let verdict = cluster.answer(ticket).0.result.ok().and_then(|reply| Verdict::of(&reply).cloned());
         assert_eq!(verdict, (planted == InjectedBug::None).then_some(Verdict::Declined(Decline::OwnerUnheard)));
     }
 }
@@ -350,7 +350,7 @@ fn an_owner_that_yields_declines_a_script_without_a_probe_at_once() {
     let script = cluster.act(2, "k", Action::Bundle(Box::new(Bundle { turn, work })), Op::Exists);
     let (response, _) = cluster.answer(script);
     assert_eq!(response.receipt.coordinator, Some(cluster.nodes[0].0));
-    assert_eq!(Verdict::of(&response.result.unwrap()), Some(Verdict::Declined(Decline::OwnerUnheard)));
+    assert_eq!(Verdict::of(&response.result.unwrap()), Some(&Verdict::Declined(Decline::OwnerUnheard)));
     assert!(cluster.now.wall_ms - began_ms < 50);
 }
 
@@ -413,8 +413,8 @@ fn an_owner_that_gets_one_message_of_a_bundle_has_all_its_writes() {
             let mut cluster = Cluster { repairs: false, ..Cluster::distant_with_bug(planted) };
             cluster.run(0, "k", add("job"));
             cluster.wait(1);
-            let op = cluster.bundle_of(cluster.probed(), vec![(NEAR, copy), ("k", Op::Delete)]).into_op();
-            let request = cluster.request(NEAR, op, consistency);
+            let bundle = cluster.bundle_of(cluster.probed(), vec![(NEAR, copy), ("k", Op::Delete)]);
+            let request = cluster.request(NEAR, Op::Exists, consistency).with_action(bundle);
             cluster.submit(0, request, Terms::default());
             let first = cluster.copy_next_write();
             cluster.queue.clear();
@@ -486,8 +486,10 @@ fn many_scripts_that_move_share_two_round_trips() {
 #[test]
 fn the_receipt_of_a_durable_bundle_lists_its_fsyncs() {
     let mut cluster = Cluster::distant();
-    let op = cluster.bundle_of(cluster.probed(), vec![("k", Op::Get), ("k", append()), ("k", Op::Get)]).into_op();
-    let request = cluster.request("k", op, Consistency { durable: Some(Level::Quorum), ..Consistency::default() });
+    let bundle = cluster.bundle_of(cluster.probed(), vec![("k", Op::Get), ("k", append()), ("k", Op::Get)]);
+    let request = cluster
+        .request("k", Op::Exists, Consistency { durable: Some(Level::Quorum), ..Consistency::default() })
+        .with_action(bundle);
     let acks = cluster.call(0, request, Terms::default()).0.receipt.acks;
     assert!(acks.iter().filter(|ack| ack.fsynced).count() >= 2, "{acks:?}");
 }

@@ -20,20 +20,20 @@ fn values(count: usize) -> Vec<Bytes> {
 }
 
 fn push(values: Vec<Bytes>) -> Op {
-    ListOp::Push { end: End::Right, values, if_exists: false }.into_op()
+    ListOp::Push { end: End::Right, values, if_exists: false }.into()
 }
 
 fn pop(count: u64) -> Op {
-    ListOp::Pop { end: End::Left, count }.into_op()
+    ListOp::Pop { end: End::Left, count }.into()
 }
 
 fn zadd(count: usize) -> Op {
     let members = values(count).into_iter().zip(0..).map(|(member, score)| (member, f64::from(score))).collect();
-    SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op()
+    SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into()
 }
 
 fn zpopmin() -> Op {
-    SortedOp::RemoveRange { selection: Selection::new(Range::Rank(0, 0)), returns: true }.into_op()
+    SortedOp::RemoveRange { selection: Selection::new(Range::Rank(0, 0)), returns: true }.into()
 }
 
 fn distinct(replies: &[Reply]) -> usize {
@@ -91,7 +91,7 @@ fn one_of_many_conditional_writes_succeeds() {
 fn additions_to_a_sorted_set_take_two_round_trips_however_many_wait() {
     let add = |member| SortedOp::Add { members: vec![(member, 1.0)], rule: ScoreRule::ALWAYS, counts_changes: false };
     let (replies, round_trips) =
-        Cluster::distant().run_together(values(CLIENTS).into_iter().map(|one| add(one).into_op()));
+        Cluster::distant().run_together(values(CLIENTS).into_iter().map(|one| Op::from(add(one))));
     assert!(replies.iter().all(|reply| *reply == Reply::Integer(1)) && round_trips <= 2, "{round_trips}: {replies:?}");
 }
 
@@ -154,10 +154,10 @@ fn pops_from_large_sets_share_their_round_trips_with_or_without_a_member() {
 fn a_capped_list_takes_two_round_trips_for_each_push_and_trim() {
     let mut cluster = Cluster::distant();
     cluster.run(0, "k", push(values(1_000)));
-    let trim = ListOp::Trim { start: -1_000, stop: -1 }.into_op();
+    let trim = Op::from(ListOp::Trim { start: -1_000, stop: -1 });
     let (_, round_trips) =
         cluster.run_together((0..CLIENTS).flat_map(|_| [push(values(1)), trim.clone(), trim.clone()]));
-    assert_eq!((cluster.run(1, "k", ListOp::Length.into_op()), round_trips), (Reply::Integer(1_000), 2));
+    assert_eq!((cluster.run(1, "k", ListOp::Length.into()), round_trips), (Reply::Integer(1_000), 2));
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn a_forwarded_pop_keeps_waiting_at_an_owner_whose_queue_is_long() {
 #[test]
 fn a_trim_that_finds_nothing_still_reaches_the_owners_that_have_the_elements() {
     for planted in [InjectedBug::None, InjectedBug::UnsharedWritesIgnored] {
-        let (mut cluster, trim) = (Cluster::distant_with_bug(planted), ListOp::Trim { start: 0, stop: 9 }.into_op());
+        let (mut cluster, trim) = (Cluster::distant_with_bug(planted), Op::from(ListOp::Trim { start: 0, stop: 9 }));
         cluster.run(0, "k", push(values(20)));
         (cluster.repairs, cluster.cut) = (false, [(0, 1), (0, 2)].into());
         let alone = cluster.request("k", trim.clone(), Consistency::ONE);
@@ -182,7 +182,7 @@ fn a_trim_that_finds_nothing_still_reaches_the_owners_that_have_the_elements() {
         cluster.run(0, "k", trim);
         cluster.isolate(Some(0));
         let length = if planted == InjectedBug::None { 10 } else { 20 };
-        assert_eq!(cluster.run(1, "k", ListOp::Length.into_op()), Reply::Integer(length));
+        assert_eq!(cluster.run(1, "k", ListOp::Length.into()), Reply::Integer(length));
     }
 }
 
@@ -198,7 +198,7 @@ fn a_retry_pops_nothing_more_at_an_owner_that_has_the_removal_without_its_id() {
         cluster.with_replica(0, |replica, _| replica.forget_recent(u64::MAX, 0));
         cluster.call(0, Request { fresh: false, ..first }, Terms::default());
         let length = if planted == InjectedBug::None { 2 } else { 1 };
-        assert_eq!(cluster.run(1, "k", ListOp::Length.into_op()), Reply::Integer(length));
+        assert_eq!(cluster.run(1, "k", ListOp::Length.into()), Reply::Integer(length));
     }
 }
 
@@ -246,7 +246,7 @@ fn a_pop_does_not_take_a_popped_element_whose_push_arrives_during_its_pre_read()
         cluster.wait(1);
         cluster.repairs = false;
         cluster.isolate(Some(0));
-        let late = ListOp::Push { end: End::Left, values: vec!["late".into()], if_exists: false }.into_op();
+        let late = Op::from(ListOp::Push { end: End::Left, values: vec!["late".into()], if_exists: false });
         let request = cluster.request("k", late, Consistency::default());
         let pushed = cluster.submit(1, request, Terms::default());
         let delayed = cluster.copy_next_write();

@@ -15,8 +15,8 @@ use crate::storage::Space;
 /// Pushes an element of `size` bytes and pops it at the first owner. Returns the pop's retry and its reply.
 fn pop(cluster: &mut Cluster, size: usize) -> (Request, Reply) {
     let values = vec![vec![b'v'; size].into()];
-    cluster.run(0, "k", ListOp::Push { end: End::Right, values, if_exists: false }.into_op());
-    let op = ListOp::Pop { end: End::Left, count: 1 }.into_op();
+    cluster.run(0, "k", ListOp::Push { end: End::Right, values, if_exists: false }.into());
+    let op = Op::from(ListOp::Pop { end: End::Left, count: 1 });
     let first = Request { remember: true, ..cluster.request("k", op, Consistency::default()) };
     let reply = cluster.call(0, first.clone(), Terms::default()).0.result.unwrap();
     (Request { fresh: false, ..first }, reply)
@@ -60,11 +60,11 @@ fn an_owner_that_has_missed_a_pop_gets_its_reply_through_a_retry() {
 fn every_record_keeps_the_later_reply_of_a_pop_that_a_client_has_run_twice() {
     let mut cluster = Cluster::new();
     let push =
-        |value: &'static str| ListOp::Push { end: End::Left, values: vec![value.into()], if_exists: false }.into_op();
+        |value: &'static str| Op::from(ListOp::Push { end: End::Left, values: vec![value.into()], if_exists: false });
     cluster.run(0, "k", push("a"));
     cluster.isolate(Some(0));
     cluster.run(1, "k", push("b"));
-    let pop = cluster.request("k", ListOp::Pop { end: End::Left, count: 1 }.into_op(), Consistency::ONE);
+    let pop = cluster.request("k", ListOp::Pop { end: End::Left, count: 1 }.into(), Consistency::ONE);
     let pop = Request { remember: true, fresh: false, alike: true, ..pop };
     for (node, value) in [(0, "a"), (1, "b")] {
         assert_eq!(cluster.call(node, pop.clone(), Terms::default()).0.result, Ok(Reply::Members(vec![value.into()])));

@@ -4,13 +4,13 @@ use super::{Cluster, put, text};
 use crate::data::consistency::Consistency;
 use crate::data::op::{Op, Reply};
 use crate::data::terms::Terms;
-use crate::wire::unit::{Action, Claim, Envelope, LockId};
+use crate::data::unit::{Action, Claim, LockId};
 
 impl Cluster {
     /// Takes the lock of `k` at its first owner, for a unit that `driver` runs.
     fn lock_and_confirm(&mut self, driver: usize) -> LockId {
         let lock = Action::LockAndConfirm { unit: 7, claim: Claim::Firm, waited_us: 0, wait_us: 150_000 };
-        assert_eq!(self.run(driver, "k", lock.into_op()), Reply::Bool(true));
+        assert_eq!(self.run_action(driver, lock, Op::Exists).result, Ok(Reply::Bool(true)));
         LockId { unit: 7, node: self.nodes[0].0 }
     }
 }
@@ -23,7 +23,7 @@ fn an_owner_that_has_missed_a_write_reads_the_others() {
     cluster.run(1, "k", put("missed"));
     cluster.cut.clear();
     let lock_id = cluster.lock_and_confirm(0);
-    assert_eq!(cluster.run(0, "k", Envelope { action: Action::Run(lock_id), op: Op::Get }.into_op()), text("missed"));
+    assert_eq!(cluster.run_action(0, Action::Run(lock_id), Op::Get).result, Ok(text("missed")));
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn a_removal_that_finds_nothing_still_reaches_the_owners_that_have_the_value() {
     cluster.call(0, alone, Terms::default()).0.result.unwrap();
     cluster.cut.clear();
     let lock_id = cluster.lock_and_confirm(0);
-    cluster.run(0, "k", Envelope { action: Action::Run(lock_id), op: Op::Delete }.into_op());
+    cluster.run_action(0, Action::Run(lock_id), Op::Delete).result.unwrap();
     cluster.isolate(Some(0));
     assert_eq!(cluster.run(1, "k", Op::Get), Reply::Value(None));
 }
@@ -52,11 +52,12 @@ fn a_removal_also_reaches_the_entries_whose_earlier_removal_an_owner_has_missed(
         let alone = cluster.request("k", Op::SetRemove { members: members(&["a"]) }, Consistency::ONE);
         cluster.call(0, alone, Terms::default()).0.result.unwrap();
         cluster.cut.clear();
-        let op = match is_in_unit {
-            true => Envelope { action: Action::Run(cluster.lock_and_confirm(0)), op: removal }.into_op(),
-            false => removal,
-        };
-        cluster.run(0, "k", op);
+        if is_in_unit {
+            let lock_id = cluster.lock_and_confirm(0);
+            cluster.run_action(0, Action::Run(lock_id), removal).result.unwrap();
+        } else {
+            cluster.run(0, "k", removal);
+        }
         cluster.isolate(Some(0));
         assert_eq!(cluster.run(1, "k", Op::SetLength), Reply::Integer(0), "in a unit: {is_in_unit}");
     }
@@ -72,7 +73,7 @@ fn a_write_without_effect_reads_the_others_if_they_lack_too_much() {
     cluster.call(0, alone, Terms::default()).0.result.unwrap();
     cluster.cut.clear();
     let op = Op::HashSet { fields: vec![(vec![0].into(), "v".into())], absent_only: true };
-    let op = Envelope { action: Action::Run(cluster.lock_and_confirm(0)), op }.into_op();
-    let response = cluster.run_with(0, "k", op, Terms::default()).0;
+    let lock_id = cluster.lock_and_confirm(0);
+    let response = cluster.run_action(0, Action::Run(lock_id), op);
     assert!(response.result.is_ok() && !response.receipt.disagreed.is_empty(), "{response:?}");
 }

@@ -10,8 +10,6 @@ use crate::data::decimal::Decimal;
 use crate::data::op::{DeadlineCondition, Op, Reply};
 use crate::data::sorted::{self, ScoreRule, SortedOp};
 use crate::data::terms::Terms;
-use crate::wire::carriers::op::quick_length;
-use crate::wire::message::Collection;
 
 fn names(numbers: Range<u32>) -> Vec<Bytes> {
     numbers.map(|number| format!("m{number}").into()).collect()
@@ -27,15 +25,15 @@ fn collections() -> [Collected; 3] {
     };
     let zadd = |names: Vec<Bytes>| {
         let members = names.into_iter().map(|name| (name, 1.0)).collect();
-        SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op()
+        Op::from(SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false })
     };
     [
-        (|members| Op::SetAdd { members }, |members| Op::SetRemove { members }, quick_length(Collection::Members)),
-        (hset, |fields| Op::HashRemove { fields }, quick_length(Collection::Fields)),
+        (|members| Op::SetAdd { members }, |members| Op::SetRemove { members }, Op::SetQuickLength),
+        (hset, |fields| Op::HashRemove { fields }, Op::HashQuickLength),
         (
             zadd,
-            |members| SortedOp::Remove { members }.into_op(),
-            SortedOp::Count { range: sorted::Range::ALL }.into_op(),
+            |members| Op::from(SortedOp::Remove { members }),
+            Op::from(SortedOp::Count { range: sorted::Range::ALL }),
         ),
     ]
 }

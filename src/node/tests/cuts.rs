@@ -11,22 +11,22 @@ use crate::data::op::{DeadlineCondition, Op, Outcome, Reply, Request, Response};
 use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
 use crate::data::step::StepOp;
 use crate::data::terms::Terms;
+use crate::data::unit::Action;
 use crate::node::event::{Event, Received};
 use crate::node::replica::ordered::score_index;
 use crate::storage::Space;
 use crate::wire::message::{Body, PeerMessage};
 use crate::wire::shard_message::Message;
-use crate::wire::unit::Action;
 
 pub(super) type Add = fn(Vec<Bytes>) -> Op;
 
 fn zadd(names: Vec<Bytes>) -> Op {
     let members = names.into_iter().map(|name| (name, 1.0)).collect();
-    SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op()
+    SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into()
 }
 
 fn push(values: Vec<Bytes>) -> Op {
-    ListOp::Push { end: End::Right, values, if_exists: false }.into_op()
+    ListOp::Push { end: End::Right, values, if_exists: false }.into()
 }
 
 /// Returns, for each kind of collection, its addition and a count. The sorted set is counted in two ways.
@@ -41,9 +41,9 @@ pub(super) fn collections() -> [(Add, Op); 5] {
             },
             Op::HashLength,
         ),
-        (zadd, SortedOp::Count { range: Range::ALL }.into_op()),
-        (zadd, SortedOp::Count { range: scores }.into_op()),
-        (push, ListOp::Length.into_op()),
+        (zadd, Op::from(SortedOp::Count { range: Range::ALL })),
+        (zadd, Op::from(SortedOp::Count { range: scores })),
+        (push, Op::from(ListOp::Length)),
     ]
 }
 
@@ -140,8 +140,8 @@ fn the_count_of_a_large_collection_leaves_out_a_superseded_attempt() {
 #[test]
 fn a_pop_that_may_have_run_fails_and_the_next_ones_succeed() {
     let queues: [(Add, Op); 3] = [
-        (push, ListOp::Pop { end: End::Left, count: 1 }.into_op()),
-        (zadd, SortedOp::RemoveRange { selection: Selection::new(Range::Rank(0, 0)), returns: true }.into_op()),
+        (push, Op::from(ListOp::Pop { end: End::Left, count: 1 })),
+        (zadd, Op::from(SortedOp::RemoveRange { selection: Selection::new(Range::Rank(0, 0)), returns: true })),
         (|members| Op::SetAdd { members }, Op::SetPick { count: 1, repeat: false, remove: true, seed: 1 }),
     ];
     for (add, pop) in queues {
@@ -218,7 +218,7 @@ fn a_removal_that_finds_its_work_done_meets_its_level() {
 
 #[test]
 fn the_state_on_which_a_command_declines_meets_its_level() {
-    let (key, member) = (StepOp::ConfirmKey.into_op(), StepOp::ConfirmMembers(names("a", 1)).into_op());
+    let (key, member) = (Op::from(StepOp::ConfirmKey), Op::from(StepOp::ConfirmMembers(names("a", 1))));
     let expire = Op::SetDeadline { at_ms: Some(1_900_000_000_000), condition: DeadlineCondition::None };
     // The write that the third owner misses, the declined write, and a read that shows the difference.
     for (missed, declined, read) in [
@@ -252,12 +252,12 @@ fn the_retry_of_a_paged_deletion_reports_the_key_before_and_after_the_last_step(
         let mut cluster = Cluster { remember: true, ..Cluster::new() };
         let part = if count == Op::SetLength { KeyPart::Members } else { KeyPart::Fields };
         cluster.run(0, "k", add(names("a", 9)));
-        let page = cluster.run(0, "k", StepOp::RemoveAllButOne { part, from: 0, limit: 20 }.into_op());
+        let page = cluster.run(0, "k", StepOp::RemoveAllButOne { part, from: 0, limit: 20 }.into());
         let Reply::MemberPage { members, next: None } = &page else { panic!("{page:?}") };
         cluster.each_owner_answers(&count, &Reply::Integer(1));
         let retry = Request { fresh: false, ..cluster.request("k", Op::Delete, Consistency::default()) };
         if is_finished {
-            let op = StepOp::RemoveLast { part, name: members[0].clone() }.into_op();
+            let op = Op::from(StepOp::RemoveLast { part, name: members[0].clone() });
             cluster.call(0, Request { op, ..retry.clone() }, Terms::default()).0.result.unwrap();
         }
         assert_eq!(cluster.call(1, retry, Terms::default()).0.result, Ok(Reply::Bool(true)));
@@ -311,12 +311,16 @@ fn a_watch_ignores_the_deletions_of_a_missing_key() {
         if is_present {
             cluster.run(0, "k", put("v"));
         }
-        let Reply::Value(Some(since)) = cluster.run(0, "k", Action::Context { node }.into_op()) else {
+        let Reply::Value(Some(since)) = cluster.run_action(0, Action::Context { node }, Op::Exists).result.unwrap()
+        else {
             panic!("no context")
         };
         for entry in 0..3 {
             cluster.run(entry, "k", Op::Delete);
         }
-        assert_eq!(cluster.run(0, "k", Action::Changed { node, since }.into_op()), Reply::Bool(is_present));
+        assert_eq!(
+            cluster.run_action(0, Action::Changed { node, since }, Op::Exists).result.unwrap(),
+            Reply::Bool(is_present)
+        );
     }
 }

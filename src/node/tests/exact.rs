@@ -19,12 +19,12 @@ fn additions() -> [Op; 5] {
         increment(Some("f")),
         Op::SetAdd { members: vec!["m".into()] },
         Op::HashSet { fields: vec![("f".into(), "1".into())], absent_only: false },
-        SortedOp::Add { members: vec![("m".into(), 1.0)], rule: ScoreRule::ALWAYS, counts_changes: false }.into_op(),
+        Op::from(SortedOp::Add { members: vec![("m".into(), 1.0)], rule: ScoreRule::ALWAYS, counts_changes: false }),
     ]
 }
 
 fn addition_to_sketch() -> Op {
-    SketchOp::Merge(Sketch::of([b"m"])).into_op()
+    SketchOp::Merge(Sketch::of([b"m"])).into()
 }
 
 fn expire_in(cluster: &Cluster, ms: u64) -> Op {

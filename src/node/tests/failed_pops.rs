@@ -31,13 +31,13 @@ fn queues(size: u64) -> [[Op; 3]; 3] {
             SortedOp::RemoveRange { selection: Selection::lowest(size), returns: true },
             SortedOp::Remove { members: names(1..size) },
         ]
-        .map(SortedOp::into_op),
+        .map(Op::from),
         [
             ListOp::Push { end: End::Right, values: names(0..size), if_exists: false },
             ListOp::Pop { end: End::Left, count: size },
             ListOp::Pop { end: End::Right, count: size - 1 },
         ]
-        .map(ListOp::into_op),
+        .map(Op::from),
     ]
 }
 

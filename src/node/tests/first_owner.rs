@@ -11,7 +11,7 @@ use crate::data::terms::Terms;
 fn claims() -> [(Op, Op); 5] {
     let job = || vec!["job".into()];
     let zadd = SortedOp::Add { members: vec![("job".into(), 0.0)], rule: ScoreRule::ALWAYS, counts_changes: false };
-    let zadd = zadd.into_op();
+    let zadd = Op::from(zadd);
     let pop = SortedOp::RemoveRange { selection: Selection::new(Range::Rank(0, 0)), returns: true };
     [
         (put("job"), Op::Delete),
@@ -20,8 +20,8 @@ fn claims() -> [(Op, Op); 5] {
             Op::HashSet { fields: vec![("job".into(), "1".into())], absent_only: false },
             Op::HashRemove { fields: job() },
         ),
-        (zadd.clone(), SortedOp::Remove { members: job() }.into_op()),
-        (zadd, pop.into_op()),
+        (zadd.clone(), Op::from(SortedOp::Remove { members: job() })),
+        (zadd, Op::from(pop)),
     ]
 }
 

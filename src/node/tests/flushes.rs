@@ -39,7 +39,7 @@ fn cutoff(cluster: &mut Cluster) -> Cutoff {
 
 fn flush(cluster: &mut Cluster, key: &str, cutoff: &Cutoff) {
     for part in [KeyPart::Members, KeyPart::Fields, KeyPart::Rest] {
-        cluster.run(0, key, FlushOp { cutoff: cutoff.clone(), part, from: 0, limit: 10 }.into_op());
+        cluster.run(0, key, FlushOp { cutoff: cutoff.clone(), part, from: 0, limit: 10 }.into());
     }
 }
 

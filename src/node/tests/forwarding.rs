@@ -26,7 +26,7 @@ fn with_bug(node: usize, planted: InjectedBug) -> Cluster {
 
 fn with_jobs(planted: InjectedBug) -> Cluster {
     let mut cluster = with_bug(SENDER, planted);
-    cluster.run(0, "k", ListOp::Push { end: End::Right, values: names("job", 9), if_exists: false }.into_op());
+    cluster.run(0, "k", ListOp::Push { end: End::Right, values: names("job", 9), if_exists: false }.into());
     cluster
 }
 
@@ -40,7 +40,7 @@ fn timed(cluster: &mut Cluster, node: usize, op: Op) -> (Reply, usize, u64) {
 
 /// Pops the job with this number, and returns the coordinator and the milliseconds.
 fn pop(cluster: &mut Cluster, node: usize, number: usize) -> (usize, u64) {
-    let (reply, coordinator, took_ms) = timed(cluster, node, ListOp::Pop { end: End::Left, count: 1 }.into_op());
+    let (reply, coordinator, took_ms) = timed(cluster, node, ListOp::Pop { end: End::Left, count: 1 }.into());
     assert_eq!(reply, Reply::Members(vec![format!("job{number}").into()]));
     (coordinator, took_ms)
 }

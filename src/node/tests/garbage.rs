@@ -55,7 +55,7 @@ fn assert_steady_cost(mut cluster: Cluster, commands: &(Op, Op), mode: Mode) {
 fn limiters() -> Vec<(Op, Op)> {
     let score = SortedOp::Increment { member: "m".into(), by: 1.0, rule: ScoreRule::ALWAYS };
     let top = SortedOp::Range { selection: Selection::new(Range::Rank(0, 9)) };
-    typed_writes().into_iter().chain([(score.into_op(), top.into_op())]).collect()
+    typed_writes().into_iter().chain([(Op::from(score), Op::from(top))]).collect()
 }
 
 #[test]

@@ -27,7 +27,7 @@ fn id(ms: u64) -> StreamId {
 }
 
 fn op(action: Action) -> Op {
-    GroupOp { group: "g".into(), action }.into_op()
+    GroupOp { group: "g".into(), action }.into()
 }
 
 fn read(count: u64) -> Action {
@@ -44,13 +44,13 @@ fn auto_claim(count: u64) -> Action {
 
 fn add(cluster: &mut Cluster, node: usize, ms: u64) {
     let (id, fields) = (NewId::Exact(id(ms)), vec!["f".into(), "v".into()]);
-    cluster.run(node, "k", StreamOp::Add { id, fields, if_exists: false, trim: None }.into_op());
+    cluster.run(node, "k", StreamOp::Add { id, fields, if_exists: false, trim: None }.into());
 }
 
 fn fill(cluster: &mut Cluster, all: RangeInclusive<u64>) {
     let entries = Vec::from_iter(all.map(|ms| Entry::new(id(ms), ms, &["f".into(), "v".into()])));
     for page in entries.chunks(1_000) {
-        cluster.run(0, "k", StreamOp::Import { entries: page.to_vec() }.into_op());
+        cluster.run(0, "k", StreamOp::Import { entries: page.to_vec() }.into());
     }
 }
 
@@ -104,7 +104,7 @@ fn the_operations_follow_redis_also_when_they_are_serial() {
         let Answer::Groups(groups) = run(cluster, Action::Groups) else { panic!("no stream") };
         assert_eq!((groups[0].consumers, groups[0].pending, groups[0].lag), (1, 4, Some(1)));
         assert_eq!(run(cluster, Action::Ack { ids: vec![id(2), id(2), id(6)] }), Answer::Count(1));
-        cluster.run(0, "k", StreamOp::Delete { ids: vec![id(3)] }.into_op());
+        cluster.run(0, "k", StreamOp::Delete { ids: vec![id(3)] }.into());
         assert_eq!(delivered(run(cluster, Action::Reread { consumer: "ada".into(), after: id(0), count: 2 })), [3, 4]);
         let Answer::Delivered { entries, deleted, next, .. } = run(cluster, auto_claim(2)) else { panic!("no group") };
         assert_eq!((entries.len(), deleted, next), (1, vec![id(3)], id(5)));
@@ -197,7 +197,7 @@ fn a_serial_entry_is_delivered_although_a_restored_cursor_has_passed_its_positio
     assert_eq!(drain(cluster, 0), [1]);
     let add =
         StreamOp::Add { id: NewId::Exact(id(2)), fields: vec!["f".into(), "v".into()], if_exists: false, trim: None };
-    cluster.run_with(0, "k", add.into_op(), serial()).0.result.unwrap();
+    cluster.run_with(0, "k", add.into(), serial()).0.result.unwrap();
     assert_eq!(drain(cluster, 0), [2]);
 }
 
@@ -319,7 +319,7 @@ fn a_cursor_forgets_the_writers_whose_entries_are_gone() {
         cluster.with_replica(0, |replica, _| replica.reincarnate(Incarnation(ms)));
         add(cluster, 0, ms);
         assert_eq!(drain(cluster, 0), [ms]);
-        cluster.run(0, "k", StreamOp::Delete { ids: vec![id(ms.max(2))] }.into_op());
+        cluster.run(0, "k", StreamOp::Delete { ids: vec![id(ms.max(2))] }.into());
     }
     let scope = Scope::Fields(vec![Section::GROUPS.field(b"g")]);
     let rows = cluster.with_replica(0, |replica, overlay| replica.read(overlay, &Key::new("k"), &scope).unwrap());

@@ -69,7 +69,7 @@ fn an_increment_counts_once_if_its_first_coordinator_loses_its_disk_during_a_lon
 
 #[test]
 fn an_abandoned_attempt_needs_a_quorum_that_lacks_the_acknowledged_one() {
-    let push = ListOp::Push { end: End::Right, values: vec!["a".into()], if_exists: false }.into_op();
+    let push = Op::from(ListOp::Push { end: End::Right, values: vec!["a".into()], if_exists: false });
     let increment = Op::Increment { by: Decimal::from_integer(1), integer: true };
     for write in [Op::SetAdd { members: vec!["a".into()] }, push, increment, super::put("v")] {
         // The first owner is alone, or reaches only a fallback node, which a strict quorum does not count.
@@ -92,7 +92,7 @@ fn an_abandoned_attempt_needs_a_quorum_that_lacks_the_acknowledged_one() {
 
 #[test]
 fn a_write_with_a_clients_id_has_one_effect_if_a_node_repeats_it_at_the_next_owner() {
-    let push = ListOp::Push { end: End::Right, values: vec!["a".into()], if_exists: false }.into_op();
+    let push = Op::from(ListOp::Push { end: End::Right, values: vec!["a".into()], if_exists: false });
     for write in [push, super::put("v"), Op::SetAdd { members: vec!["a".into()] }] {
         // With one of these leads of the client's clock, the ID looks new to the next owner.
         for lead_ms in (0..=600).step_by(100) {

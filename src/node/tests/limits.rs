@@ -14,7 +14,7 @@ use crate::ring::view::View;
 const TOO_MANY: u32 = 120_000;
 
 fn push(values: Vec<Bytes>) -> Op {
-    ListOp::Push { end: End::Right, values, if_exists: false }.into_op()
+    ListOp::Push { end: End::Right, values, if_exists: false }.into()
 }
 
 fn is_refused(cluster: &mut Cluster, op: Op, terms: Terms) -> bool {
@@ -28,7 +28,7 @@ fn an_addition_of_too_many_entries_is_refused_at_admission() {
     let additions = [
         push(names.clone()),
         Op::HashSet { fields: names.iter().map(|name| (name.clone(), Bytes::new())).collect(), absent_only: false },
-        SortedOp::Add { members: scored, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op(),
+        Op::from(SortedOp::Add { members: scored, rule: ScoreRule::ALWAYS, counts_changes: false }),
         Op::SetAdd { members: names },
     ];
     let mut cluster = Cluster::new();
@@ -49,7 +49,7 @@ fn a_removal_of_too_many_elements_is_refused_from_the_length_of_the_list() {
     (0..3).for_each(|_| drop(cluster.run(0, "k", push(vec!["x".into(); 34_000]))));
     for op in [ListOp::Pop { end: End::Left, count: TOO_MANY.into() }, ListOp::Trim { start: 0, stop: 0 }] {
         cluster.take_reads();
-        assert!(is_refused(&mut cluster, op.into_op(), Terms::default()));
+        assert!(is_refused(&mut cluster, op.into(), Terms::default()));
         let reads = cluster.take_reads();
         assert!(reads < 20_000, "{reads} entries were read");
     }
@@ -65,13 +65,13 @@ fn a_large_key_under_a_policy_is_deleted_at_one_position() {
     cluster.run(0, "k", push(vec!["job".into(); 5_000]));
     let mut positions = Vec::new();
     for (op, expected) in [
-        (ListOp::Length.into_op(), Reply::Integer(5_000)),
+        (Op::from(ListOp::Length), Reply::Integer(5_000)),
         (Op::Delete, Reply::Bool(true)),
         (Op::Delete, Reply::Bool(false)),
         (push(vec!["new".into()]), Reply::Integer(1)),
         (Op::Deadline, Reply::Deadline(Some(None))),
         (Op::Delete, Reply::Bool(true)),
-        (ListOp::Length.into_op(), Reply::Integer(0)),
+        (Op::from(ListOp::Length), Reply::Integer(0)),
     ] {
         let (response, proof) = cluster.run_with(0, "k", op, Terms::default());
         assert_eq!(response.result, Ok(expected));

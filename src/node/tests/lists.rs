@@ -29,12 +29,12 @@ fn serial() -> Terms {
 
 impl Cluster {
     fn list(&mut self, node: usize, op: ListOp) -> Reply {
-        self.run(node, "k", op.into_op())
+        self.run(node, "k", op.into())
     }
 
     /// Runs an operation, and returns its reply with the number of entries, live or deleted, that it cost.
     fn list_cost(&mut self, op: ListOp, terms: &Terms) -> (Reply, usize) {
-        let request = self.request("k", op.into_op(), Consistency::default());
+        let request = self.request("k", op.into(), Consistency::default());
         self.take_reads();
         self.take_index_tombstones();
         let reply = self.call(0, request, terms.clone()).0.result.unwrap();
@@ -112,7 +112,7 @@ fn concurrent_clients_get_distinct_lengths_and_each_element_once_in_order() {
     cluster.take_reads();
     let mut run_all = |op: ListOp| {
         let tickets = Vec::from_iter((0..40).map(|number| {
-            let request = cluster.request("k", op.clone().into_op(), Consistency::default());
+            let request = cluster.request("k", op.clone().into(), Consistency::default());
             cluster.submit(1 + number % 3, request, Terms::default())
         }));
         let mut replies = Vec::from_iter(tickets.into_iter().map(|ticket| cluster.answer(ticket).0.result.unwrap()));
@@ -139,7 +139,7 @@ fn a_request_that_is_forwarded_again_runs_once_and_keeps_its_reply() {
         let mut cluster = Cluster::of(&["z"; 4], 1);
         cluster.list(3, push(values(0..5)));
         cluster.cut.insert((0, 3));
-        let (response, _) = cluster.run_with(3, "k", op.into_op(), Terms::default());
+        let (response, _) = cluster.run_with(3, "k", op.into(), Terms::default());
         assert_eq!((response.result, response.receipt.duplicate), (Ok(reply), true));
         assert_eq!(cluster.list(1, ALL), Reply::Members(values(rest)));
     }
@@ -153,7 +153,7 @@ fn pushes_on_both_sides_of_a_partition_survive_a_deletion_and_merge_by_time() {
     cluster.list(2, push(values(0..1)));
     cluster.run(0, "k", Op::Delete);
     cluster.list(0, push(values(1..2)));
-    let retried = cluster.request("k", push(values(2..4)).into_op(), Consistency::ONE);
+    let retried = cluster.request("k", push(values(2..4)).into(), Consistency::ONE);
     [0, 2].into_iter().for_each(|node| drop(cluster.call(node, retried.clone(), Terms::default())));
     cluster.isolate(None);
     assert_eq!(cluster.list(1, ListOp::Length), Reply::Integer(4));
@@ -181,7 +181,7 @@ fn indexes_from_either_end_select_and_trim_the_right_elements() {
     let (mut cluster, all) = (Cluster::new(), values(0..120));
     let ranges = indexes.into_iter().flat_map(|start| indexes.map(|stop| (start, stop)));
     for ((start, stop), terms) in ranges.zip([Terms::default(), serial(), session, serial()].iter().cycle()) {
-        let mut run = |op: ListOp| cluster.run_with(1, "k", op.into_op(), terms.clone()).0.result.unwrap();
+        let mut run = |op: ListOp| cluster.run_with(1, "k", op.into(), terms.clone()).0.result.unwrap();
         let absolute = |index: i64| if index < 0 { 120 + index } else { index };
         let kept = (0..120).filter(|at| (absolute(start)..=absolute(stop)).contains(at));
         let wanted = Reply::Members(kept.map(|at| all[at as usize].clone()).collect());
@@ -221,7 +221,7 @@ fn insertions_beside_one_pivot_keep_their_order() {
 fn a_pop_whose_reply_would_be_too_large_removes_nothing() {
     let (mut cluster, large) = (Cluster::new(), vec![Bytes::from(vec![7; 8 << 20])]);
     (0..2).for_each(|_| drop(cluster.list(0, push(large.clone()))));
-    let refused = cluster.run_with(0, "k", pop(2).into_op(), Terms::default()).0.result;
+    let refused = cluster.run_with(0, "k", pop(2).into(), Terms::default()).0.result;
     assert!(matches!(refused, Err(RequestError::CollectionTooLarge { .. })));
     assert!(cluster.list(1, pop(1)) == Reply::Members(large));
     assert_eq!(cluster.list(1, ListOp::Length), Reply::Integer(1));

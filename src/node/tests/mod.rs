@@ -80,6 +80,7 @@ use crate::data::id::{Incarnation, NodeId, OpId};
 use crate::data::op::{Condition, Key, Op, Reply, Request, Response, ScanPage, SetExpiry};
 use crate::data::path::key_prefix;
 use crate::data::terms::{Proof, Terms};
+use crate::data::unit::Action;
 use crate::ring::layout::Layout;
 use crate::ring::record::Record;
 use crate::ring::record::tests::layout;
@@ -572,6 +573,12 @@ impl Cluster {
 
     fn run(&mut self, node: usize, key: &str, op: Op) -> Reply {
         self.run_with(node, key, op, Terms::default()).0.result.unwrap()
+    }
+
+    /// Runs a step of a transaction on the key `k`.
+    fn run_action(&mut self, node: usize, action: Action, op: Op) -> Response {
+        let request = self.request("k", op, Consistency::default()).with_action(action);
+        self.call(node, request, Terms::default()).0
     }
 
     /// Makes an owner of a cluster with one zone coordinate a plain write from its own copy, and replicate it to a majority.

@@ -45,10 +45,10 @@ fn writes() -> Vec<(Op, Op)> {
     };
     let zadd = |members| {
         let members = names(members).into_iter().map(|member| (member, 1.0)).collect();
-        SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op()
+        Op::from(SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false })
     };
-    let zrange = |returns| SortedOp::RemoveRange { selection: Selection::new(Range::Rank(0, 1)), returns }.into_op();
-    let push = |values| ListOp::Push { end: End::Right, values: names(values), if_exists: false }.into_op();
+    let zrange = |returns| Op::from(SortedOp::RemoveRange { selection: Selection::new(Range::Rank(0, 1)), returns });
+    let push = |values| Op::from(ListOp::Push { end: End::Right, values: names(values), if_exists: false });
     let on_string = [
         Op::Delete,
         Op::GetDelete,
@@ -66,9 +66,9 @@ fn writes() -> Vec<(Op, Op)> {
     let field_increment = Op::HashIncrement { field: "a".into(), by: Decimal::from_integer(2), integer: true };
     let on_hash = [hset("c d e", false), hset("d", true), Op::HashRemove { fields: names("a b x") }, field_increment];
     let on_sorted =
-        [zadd("c d e"), SortedOp::Remove { members: names("a b x") }.into_op(), zrange(false), zrange(true)];
+        [zadd("c d e"), Op::from(SortedOp::Remove { members: names("a b x") }), zrange(false), zrange(true)];
     let lrem = ListOp::Remove { count: 0, value: "a".into() };
-    let on_list = [push("d"), lrem.into_op(), ListOp::Pop { end: End::Left, count: 2 }.into_op()];
+    let on_list = [push("d"), Op::from(lrem), Op::from(ListOp::Pop { end: End::Left, count: 2 })];
     let families = [
         (put("1"), on_string.to_vec()),
         (sadd("a b c"), on_set.to_vec()),
@@ -246,15 +246,15 @@ fn a_retry_gets_the_reply_that_version_7_has_stored() {
     for serial in [None, Some(true)] {
         let (mut cluster, terms) = (Cluster::new(), Terms { serial, ..Terms::default() });
         let values = vec!["a".into(), "b".into()];
-        cluster.run(0, "k", ListOp::Push { end: End::Right, values, if_exists: false }.into_op());
-        let pop = named(&mut cluster, ListOp::Pop { end: End::Left, count: 1 }.into_op());
+        cluster.run(0, "k", ListOp::Push { end: End::Right, values, if_exists: false }.into());
+        let pop = named(&mut cluster, ListOp::Pop { end: End::Left, count: 1 }.into());
         // The only attempt of a write keeps no reply.
         let request = Request { fresh: true, remember: false, ..pop.clone() };
         cluster.deliver(0, Event::Request(ClientRequest { ticket: u64::MAX, request, terms: None, sole: true }));
         assert_eq!(cluster.answer(u64::MAX).0.result, Ok(Reply::Members(vec!["a".into()])));
         store_old_reply(&mut cluster, &pop, &[5, 0, 6, 1, 1, b'a', 0, 0]);
         assert_eq!(cluster.call(1, pop, terms).0.result, Ok(Reply::Members(vec!["a".into()])), "{serial:?}");
-        assert_eq!(cluster.run(0, "k", ListOp::Length.into_op()), Reply::Integer(1));
+        assert_eq!(cluster.run(0, "k", ListOp::Length.into()), Reply::Integer(1));
     }
 }
 

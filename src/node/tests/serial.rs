@@ -29,8 +29,8 @@ pub(super) fn typed_writes() -> Vec<(Op, Op)> {
         (Op::HashIncrement { field: field(), by, integer: true }, Op::HashGet { fields: vec![field()] }),
         (Op::FlagSet { on: true }, Op::FlagGet),
         (Op::SiblingsPut { value: "v".into(), context: None }, Op::Exists),
-        (add.into_op(), SortedOp::Scores { members: vec!["m".into()] }.into_op()),
-        (push.into_op(), ListOp::Range { start: 0, stop: -1 }.into_op()),
+        (Op::from(add), Op::from(SortedOp::Scores { members: vec!["m".into()] })),
+        (Op::from(push), Op::from(ListOp::Range { start: 0, stop: -1 })),
     ]
 }
 
@@ -243,7 +243,7 @@ fn the_type_check_sees_a_proposal_that_was_applied_in_the_same_batch() {
     let mut cluster = Cluster { delay_us: 20_000, ..Cluster::of(&["a", "b", "c"], 1) };
     cluster.serially(0, Op::Get).unwrap();
     let add = SortedOp::Add { members: vec![("m".into(), 1.0)], rule: ScoreRule::ALWAYS, counts_changes: false };
-    let request = cluster.request("k", add.into_op(), Consistency::ONE);
+    let request = cluster.request("k", add.into(), Consistency::ONE);
     cluster.submit(0, request, serial());
     let set = Op::HashSet { fields: vec![("f".into(), "v".into())], absent_only: false };
     assert_eq!(cluster.serially(0, set), Err(RequestError::WrongType));

@@ -2,10 +2,10 @@
 
 use super::{Cluster, put, text};
 use crate::data::consistency::Consistency;
-use crate::data::op::{Condition, Op, Reply, RequestError, SetExpiry};
+use crate::data::op::{Condition, Op, Reply, Request, RequestError, SetExpiry};
 use crate::data::terms::{Terms, TermsError};
 use crate::data::token::SessionToken;
-use crate::wire::unit::{Action, Envelope, LockId};
+use crate::data::unit::{Action, LockId};
 
 struct Session {
     cluster: Cluster,
@@ -21,6 +21,15 @@ impl Session {
 
     fn call(&mut self, node: usize, key: &str, op: Op) -> Result<Reply, TermsError> {
         let request = self.cluster.request(key, op, self.consistency);
+        self.send(node, request)
+    }
+
+    fn run_action(&mut self, node: usize, action: Action, op: Op) -> Reply {
+        let request = self.cluster.request("k", op, self.consistency).with_action(action);
+        self.send(node, request).unwrap()
+    }
+
+    fn send(&mut self, node: usize, request: Request) -> Result<Reply, TermsError> {
         let terms = Terms { session: Some(self.token.clone()), max_age_ms: self.max_age_ms, ..Terms::default() };
         let (response, proof) = self.cluster.call(node, request, terms);
         response.result.as_ref().err().and_then(RequestError::terms).map_or(Ok(()), Err)?;
@@ -141,9 +150,9 @@ fn foreign_and_future_tokens_are_refused() {
 fn a_transaction_follows_the_session() {
     let mut session = Session::on(Cluster::new());
     session.run_alone(2, put("mine"));
-    session.run(1, Action::Begin { unit: 7 }.into_op());
+    session.run_action(1, Action::Begin { unit: 7 }, Op::Exists);
     let action = Action::Run(LockId { unit: 7, node: session.cluster.nodes[0].0 });
-    assert_eq!(session.run(1, Envelope { action, op: Op::Get }.into_op()), text("mine"));
+    assert_eq!(session.run_action(1, action, Op::Get), text("mine"));
 }
 
 /// The session writes at `one`, so that its entries fold within milliseconds.

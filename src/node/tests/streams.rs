@@ -10,13 +10,12 @@ use crate::data::list::End;
 use crate::data::op::{DeadlineCondition, Op, Reply, Request, RequestError};
 use crate::data::path::Path;
 use crate::data::section::Section;
-use crate::data::stream::{self, Entry, Head, Info, Keep, NewId, Span, StreamError, StreamId, StreamOp, Trim};
+use crate::data::stream::{self, Entry, Head, Keep, NewId, Span, StreamError, StreamId, StreamOp, Trim};
 use crate::data::terms::Terms;
 use crate::node::event::{Event, Received};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
 use crate::storage::Space;
-use crate::wire::carriers::reply::of_stream_reply;
 use crate::wire::message::{Body, PeerMessage};
 
 fn id(ms: u64) -> StreamId {
@@ -61,11 +60,11 @@ fn with_bug(planted: InjectedBug) -> Cluster {
 }
 
 fn attempt(cluster: &mut Cluster, node: usize, op: StreamOp, terms: &Terms) -> Result<Reply, RequestError> {
-    cluster.run_with(node, "k", op.into_op(), terms.clone()).0.result
+    cluster.run_with(node, "k", op.into(), terms.clone()).0.result
 }
 
 fn run(cluster: &mut Cluster, node: usize, op: StreamOp) -> Reply {
-    cluster.run(node, "k", op.into_op())
+    cluster.run(node, "k", op.into())
 }
 
 fn id_in(reply: Reply) -> StreamId {
@@ -116,7 +115,7 @@ fn a_range_waits_for_the_first_owner_and_so_has_no_gap() {
         cluster.repairs = false;
         cluster.cut.extend([(0, 1), (0, 2)]);
         for ms in 1..=2 {
-            let request = cluster.request("k", add_at(ms).into_op(), Consistency::ONE);
+            let request = cluster.request("k", add_at(ms).into(), Consistency::ONE);
             cluster.call(0, request, Terms::default()).0.result.unwrap();
             cluster.cut.clear();
         }
@@ -174,7 +173,7 @@ fn ranges_trims_and_the_head_follow_redis() {
         assert_eq!(run(StreamOp::Delete { ids: vec![id(450), id(450), id(7)] }), Reply::Integer(1));
         run(StreamOp::SetId { last_id: id(500), entries_added: Some(9), max_deleted_id: None });
         let last_id = id_in(run(add(NewId::InMs(500), Some(trim(Keep::MaxLen(2), false)))));
-        let info = of_stream_reply::<Option<Info>>(&run(StreamOp::Info)).flatten().unwrap();
+        let Reply::StreamInfo(Some(info)) = run(StreamOp::Info) else { panic!("the stream exists") };
         assert_eq!(info.head, Head { last_id, entries_added: 10, max_deleted_id: id(450) });
         assert_eq!((last_id.seq, info.length, info.first.unwrap().id), (1, 2, id(449)));
     }
@@ -185,7 +184,7 @@ fn concurrent_clients_get_distinct_ids_and_leave_the_newest_entries() {
     let cluster = &mut Cluster { delay_us: 3_000, ..Cluster::of(&["a", "b", "c", "d"], 1) };
     let tickets = Vec::from_iter((0..40).map(|number| {
         let op = add(NewId::Auto, Some(trim(Keep::MaxLen(10), false)));
-        let request = cluster.request("k", op.into_op(), Consistency::default());
+        let request = cluster.request("k", op.into(), Consistency::default());
         cluster.submit(number % 4, request, Terms::default())
     }));
     let mut added = Vec::from_iter(tickets.into_iter().map(|ticket| id_in(cluster.answer(ticket).0.result.unwrap())));
@@ -256,7 +255,7 @@ fn pages_of_large_entries_cover_the_stream() {
 /// Runs `op` at an isolated node 0, brings the row at `path` to node 1 by read repair, and returns the retry.
 fn repair_first_attempt(cluster: &mut Cluster, op: StreamOp, path: &Path) -> Request {
     cluster.isolate(Some(0));
-    let first = cluster.request("k", op.into_op(), Consistency::ONE);
+    let first = cluster.request("k", op.into(), Consistency::ONE);
     cluster.call(0, first.clone(), Terms::default()).0.result.unwrap();
     let key = first.key.clone();
     let rows = cluster.with_replica(0, |replica, overlay| replica.rows_at(overlay, &key, [path]).unwrap());
@@ -280,8 +279,8 @@ fn a_retry_keeps_the_explicit_id_of_its_repaired_entry_behind_a_later_one() {
             assert_eq!(attempt(cluster, 1, op, &Terms::default()), Err(StreamError::IdTooSmall.into()));
             cluster.heal();
             assert_eq!(all(cluster, 0), ids(kept));
-            let head = of_stream_reply::<Option<Head>>(&run(cluster, 0, StreamOp::Head)).flatten();
-            assert_eq!(head, Some(Head { last_id: id(11), entries_added: 11, ..Head::default() }));
+            let head = run(cluster, 0, StreamOp::Head);
+            assert_eq!(head, Reply::StreamHead(Some(Head { last_id: id(11), entries_added: 11, ..Head::default() })));
         }
     }
 }
@@ -300,8 +299,8 @@ fn a_retry_builds_on_the_repaired_rows_of_the_attempt_that_it_supersedes() {
         assert_eq!(id_in(cluster.call(1, retry, Terms::default()).0.result.unwrap()), last_id);
         cluster.heal();
         assert_eq!(all(cluster, 0), kept);
-        let head = of_stream_reply::<Option<Head>>(&run(cluster, 0, StreamOp::Head)).flatten();
-        assert_eq!(head, Some(Head { last_id, entries_added: 10, ..Head::default() }));
+        let head = run(cluster, 0, StreamOp::Head);
+        assert_eq!(head, Reply::StreamHead(Some(Head { last_id, entries_added: 10, ..Head::default() })));
     }
 }
 
@@ -310,7 +309,7 @@ fn a_removal_that_has_run_twice_does_not_outlast_a_deletion() {
     for removal in [StreamOp::Delete { ids: ids(1..=1) }, StreamOp::Trim(trim(Keep::MaxLen(0), false))] {
         let cluster = &mut Cluster::of(&["z"; 4], 1);
         run(cluster, 3, import(1..=2));
-        cluster.run_twice(removal.into_op()).result.unwrap();
+        cluster.run_twice(removal.into()).result.unwrap();
         cluster.isolate(Some(0));
         assert_eq!(cluster.run(1, "k", Op::Delete), Reply::Bool(true));
         cluster.heal();

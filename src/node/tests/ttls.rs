@@ -149,8 +149,8 @@ type Counter = (Op, Op, fn(u8) -> Reply);
 
 fn counters() -> [Counter; 3] {
     let by = Decimal::from_integer(1);
-    let of_member = SortedOp::Increment { member: "m".into(), by: 1.0, rule: ScoreRule::ALWAYS }.into_op();
-    let range = SortedOp::Range { selection: Selection::lowest(9) }.into_op();
+    let of_member = Op::from(SortedOp::Increment { member: "m".into(), by: 1.0, rule: ScoreRule::ALWAYS });
+    let range = Op::from(SortedOp::Range { selection: Selection::lowest(9) });
     [
         (Op::Increment { by, integer: true }, Op::Get, |count| text(&count.to_string())),
         (Op::HashIncrement { field: "f".into(), by, integer: true }, Op::HashAll, |count| {

@@ -10,8 +10,6 @@ use crate::data::path::{Component, Path};
 use crate::data::provenance::{EntryTag, OperationTag};
 use crate::data::sorted::{Range, ScoreRule, SortedOp};
 use crate::data::terms::Terms;
-use crate::wire::carriers::op::quick_length;
-use crate::wire::message::Collection;
 
 /// The nodes that lose contact with the first owner: two fallback nodes, or one and an owner.
 const FAR_SIDES: [[usize; 2]; 2] = [[3, 4], [2, 4]];
@@ -61,22 +59,17 @@ fn a_removal_takes_its_entry_from_both_attempts_and_leaves_the_others() {
     let fields = names(&["a", "b"]).into_iter().map(|name| (name, "1".into())).collect();
     let members = names(&["a", "b"]).into_iter().map(|name| (name, 1.0)).collect();
     let cases = [
-        (
-            sadd(&["a", "b"]),
-            Op::SetRemove { members: names(&["a"]) },
-            quick_length(Collection::Members),
-            &FAR_SIDES[..],
-        ),
+        (sadd(&["a", "b"]), Op::SetRemove { members: names(&["a"]) }, Op::SetQuickLength, &FAR_SIDES[..]),
         (
             Op::HashSet { fields, absent_only: false },
             Op::HashRemove { fields: names(&["a"]) },
-            quick_length(Collection::Fields),
+            Op::HashQuickLength,
             &FAR_SIDES,
         ),
         (
-            SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op(),
-            SortedOp::Remove { members: names(&["a"]) }.into_op(),
-            SortedOp::Count { range: Range::ALL }.into_op(),
+            Op::from(SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }),
+            Op::from(SortedOp::Remove { members: names(&["a"]) }),
+            Op::from(SortedOp::Count { range: Range::ALL }),
             // `ZADD` reads an owner first.
             &FAR_SIDES[1..],
         ),

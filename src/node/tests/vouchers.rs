@@ -17,11 +17,11 @@ use crate::storage::Space;
 
 fn push(values: &[&'static str]) -> Op {
     let values = values.iter().copied().map(Bytes::from).collect();
-    ListOp::Push { end: End::Right, values, if_exists: false }.into_op()
+    ListOp::Push { end: End::Right, values, if_exists: false }.into()
 }
 
 fn pop() -> Op {
-    ListOp::Pop { end: End::Left, count: 1 }.into_op()
+    ListOp::Pop { end: End::Left, count: 1 }.into()
 }
 
 fn popped(value: &'static str) -> Reply {
@@ -69,12 +69,12 @@ fn a_forwarded_pop_takes_one_round_trip_on_a_busy_key_and_two_on_an_idle_one() {
 
 #[test]
 fn a_forwarded_delivery_takes_one_round_trip_unless_its_reply_is_large() {
-    let op = |action| GroupOp { group: "g".into(), action }.into_op();
+    let op = |action| Op::from(GroupOp { group: "g".into(), action });
     let mut cluster = Cluster::distant();
     cluster.run(0, "k", op(GroupAction::Create { start: None, entries_read: None, makes_stream: true }));
     for (ms, bytes) in [(1, 1), (2, 1), (3, 8 << 10)] {
         let (id, fields) = (NewId::Exact(StreamId { ms, seq: 0 }), vec!["f".into(), "v".repeat(bytes).into()]);
-        cluster.run(0, "k", StreamOp::Add { id, fields, if_exists: false, trim: None }.into_op());
+        cluster.run(0, "k", StreamOp::Add { id, fields, if_exists: false, trim: None }.into());
     }
     cluster.wait(1);
     let [_, small, large] = [1, 2, 3].map(|ms: u64| {
@@ -92,8 +92,8 @@ fn a_forwarded_removal_takes_one_round_trip_on_a_busy_key() {
     let names = || (0..200).map(name);
     let scored = names().map(|member| (member, 1.0)).collect();
     let fields = names().map(|field| (field, "v".into())).collect();
-    let zadd = SortedOp::Add { members: scored, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op();
-    let zrem: fn(u64) -> Op = |number| SortedOp::Remove { members: vec![name(number)] }.into_op();
+    let zadd = Op::from(SortedOp::Add { members: scored, rule: ScoreRule::ALWAYS, counts_changes: false });
+    let zrem: fn(u64) -> Op = |number| Op::from(SortedOp::Remove { members: vec![name(number)] });
     for (fill, remove) in [
         (zadd, zrem),
         (Op::HashSet { fields, absent_only: false }, |number| Op::HashRemove { fields: vec![name(number)] }),
@@ -160,7 +160,7 @@ fn an_early_reply_waits_for_its_write() {
         cluster.timed(1, push(&["b"]), Consistency::default()).0.result.unwrap();
         cluster.isolate(Some(0));
         let length = if planted == InjectedBug::None { 2 } else { 1 };
-        assert_eq!(cluster.run(2, "k", ListOp::Length.into_op()), Reply::Integer(length));
+        assert_eq!(cluster.run(2, "k", ListOp::Length.into()), Reply::Integer(length));
     }
 }
 

@@ -28,7 +28,7 @@ fn hset(names: Vec<Bytes>, value: &Bytes) -> Op {
 
 fn zadd(names: Vec<Bytes>) -> Op {
     let members = names.into_iter().map(|name| (name, 0.0)).collect();
-    SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op()
+    SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into()
 }
 
 fn hincrby(field: Bytes) -> Op {
@@ -36,7 +36,7 @@ fn hincrby(field: Bytes) -> Op {
 }
 
 fn zincrby(member: Bytes) -> Op {
-    SortedOp::Increment { member, by: 1.0, rule: ScoreRule::ALWAYS }.into_op()
+    SortedOp::Increment { member, by: 1.0, rule: ScoreRule::ALWAYS }.into()
 }
 
 /// Returns one write for each data type that is not a counter, with `size` entries where the type has several.
@@ -46,8 +46,8 @@ fn values(size: usize, value: &Bytes) -> Vec<Op> {
         Op::SetAdd { members: names(0..size) },
         hset(names(0..size), value),
         zadd(names(0..size)),
-        SketchOp::Merge(Sketch::of([b"x"])).into_op(),
-        ListOp::Push { end: End::Left, values: vec![value.clone(); size], if_exists: false }.into_op(),
+        Op::from(SketchOp::Merge(Sketch::of([b"x"]))),
+        Op::from(ListOp::Push { end: End::Left, values: vec![value.clone(); size], if_exists: false }),
         Op::FlagSet { on: true },
         Op::SiblingsPut { value: value.clone(), context: None },
     ]
@@ -198,7 +198,7 @@ fn a_sliding_expiry_leaves_a_bounded_gc_index() {
 fn removed_counters_cost_later_commands_nothing() {
     let (gone, stays) = (names(0..600), Bytes::from("stays"));
     let hash = (hincrby as fn(Bytes) -> Op, Op::HashRemove { fields: gone.clone() });
-    for (increment, remove) in [hash, (zincrby, SortedOp::Remove { members: gone.clone() }.into_op())] {
+    for (increment, remove) in [hash, (zincrby, Op::from(SortedOp::Remove { members: gone.clone() }))] {
         let mut cluster = Cluster::new();
         gone.iter().chain([&stays]).for_each(|name| drop(cluster.run(0, "k", increment(name.clone()))));
         let expiry = cluster.expire(0, "k", HOUR_MS);
@@ -253,12 +253,12 @@ fn rank_ranges_from_either_end_select_the_right_members() {
         let rank = |rank: i64| if rank < 0 { 300 + rank } else { rank };
         let ranks = (0..300).filter(|at| (rank(start)..=rank(stop)).contains(at));
         let wanted: Vec<Bytes> = ranks.map(|at| all[if reverse { 299 - at } else { at } as usize].clone()).collect();
-        let count = SortedOp::Count { range: Range::Rank(start, stop) }.into_op();
+        let count = Op::from(SortedOp::Count { range: Range::Rank(start, stop) });
         assert_eq!(cluster.run(1, "k", count), Reply::Integer(wanted.len() as i64));
         let selection = Selection { reverse, ..Selection::new(Range::Rank(start, stop)) };
         for op in [SortedOp::Range { selection: selection.clone() }, SortedOp::RemoveRange { selection, returns: true }]
         {
-            let Reply::Pairs(pairs) = cluster.run(1, "k", op.clone().into_op()) else { panic!("{op:?}") };
+            let Reply::Pairs(pairs) = cluster.run(1, "k", op.clone().into()) else { panic!("{op:?}") };
             assert_eq!(pairs.into_iter().map(|(name, _)| name).collect::<Vec<_>>(), wanted, "{op:?}");
         }
         assert_eq!(cluster.run(0, "k", zadd(wanted.clone())), Reply::Integer(wanted.len() as i64));
@@ -270,7 +270,7 @@ fn a_short_range_reads_few_rows_of_a_set_of_any_size() {
     for size in [20, 200, 2_000] {
         let mut cluster = Cluster::new();
         cluster.run(0, "k", zadd(names(0..size)));
-        let range = SortedOp::Range { selection: Selection::new(Range::Rank(0, 9)) }.into_op();
+        let range = Op::from(SortedOp::Range { selection: Selection::new(Range::Rank(0, 9)) });
         // The first read of a key finds out whether it fits in the cache.
         cluster.run(0, "k", range.clone());
         cluster.take_reads();
@@ -289,7 +289,7 @@ fn a_set_beyond_the_limit_of_one_command_can_be_trimmed() {
     }
     for range in [Range::Rank(0, -44), Range::Rank(42, -1)] {
         let trim = SortedOp::RemoveRange { selection: Selection::new(range), returns: false };
-        assert_eq!(cluster.run(0, "k", trim.into_op()), Reply::Integer(1));
+        assert_eq!(cluster.run(0, "k", trim.into()), Reply::Integer(1));
     }
 }
 

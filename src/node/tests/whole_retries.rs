@@ -134,7 +134,7 @@ fn a_retry_replicates_a_write_that_has_left_the_log_of_its_only_replica() {
 fn a_retry_replicates_all_elements_of_a_push_that_has_left_the_log() {
     let mut cluster = Cluster::with_short_log(InjectedBug::None);
     let values = vec![Bytes::from("v"); 200];
-    let retry = cluster.apply_alone(ListOp::Push { end: End::Right, values, if_exists: false }.into_op());
+    let retry = cluster.apply_alone(ListOp::Push { end: End::Right, values, if_exists: false }.into());
     cluster.overflow_log();
     let response = cluster.call(0, retry, Terms::default()).0;
     assert_eq!(response.result, Ok(Reply::Integer(200)));

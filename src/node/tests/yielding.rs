@@ -7,10 +7,10 @@ use crate::data::consistency::Consistency;
 use crate::data::failure::Overload;
 use crate::data::op::{Key, Op, Outcome, Reply, Request, RequestError, Response};
 use crate::data::terms::Terms;
+use crate::data::unit::{Action, Claim, LockId};
 use crate::node::event::{ClientRequest, Event, News};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
-use crate::wire::unit::{Action, Claim, Envelope, LockId};
 
 impl Cluster {
     /// Gives the `informed` nodes a view in which exactly the `yielding` nodes yield.
@@ -94,7 +94,7 @@ fn a_first_owner_whose_lane_is_busy_stays_the_only_coordinator() {
 #[test]
 fn a_unit_that_outlasts_a_succession_loses_its_key() {
     let act = |cluster: &mut Cluster, action: Action| {
-        let request = Request::new(Key::new("k"), Envelope { action, op: Op::Exists }.into_op());
+        let request = Request::new(Key::new("k"), Op::Exists).with_action(action);
         cluster.call(0, request, Terms::default()).0.result
     };
     let mut cluster = Cluster::new();
@@ -112,7 +112,7 @@ fn a_unit_that_outlasts_a_succession_loses_its_key() {
 #[test]
 fn a_successor_refuses_a_lock_in_time_while_its_predecessor_has_the_key() {
     let act = |cluster: &mut Cluster, node: usize, action: Action| {
-        let request = Request::new(Key::new("k"), Envelope { action, op: Op::Exists }.into_op());
+        let request = Request::new(Key::new("k"), Op::Exists).with_action(action);
         let Response { result, receipt } = cluster.call(node, request, Terms::default()).0;
         (result, receipt.coordinator)
     };
@@ -134,7 +134,7 @@ fn an_owner_that_has_not_noticed_its_return_grants_no_lock() {
     let view = cluster.view.with_up(cluster.nodes[1].0, false).with_up(cluster.nodes[2].0, false);
     cluster.deliver(0, Event::News(News::View(Arc::new(view))));
     let action = Action::Lock { unit: 1, claim: Claim::Running, waited_us: 0, wait_us: 100_000 };
-    let request = Request::new(Key::new("k"), Envelope { action, op: Op::Exists }.into_op());
+    let request = Request::new(Key::new("k"), Op::Exists).with_action(action);
     let (response, _) = cluster.call(1, request, Terms::default());
     assert_eq!(response.receipt.coordinator, Some(cluster.nodes[1].0));
 }
@@ -166,7 +166,7 @@ fn a_successor_runs_nothing_before_it_has_learned_the_order() {
 #[test]
 fn a_long_unit_keeps_its_key_despite_a_cut_link_or_a_second_succession() {
     let act = |cluster: &mut Cluster, action: Action| {
-        let request = Request::new(Key::new("k"), Envelope { action, op: Op::Exists }.into_op());
+        let request = Request::new(Key::new("k"), Op::Exists).with_action(action);
         cluster.call(0, request, Terms::default()).0.result.unwrap();
     };
     for (cut, yielding) in [(None, vec![0]), (Some((0, 1)), vec![0]), (None, vec![0, 1])] {

@@ -5,9 +5,9 @@ use crate::data::consistency::{Consistency, Level};
 use crate::data::list::{End, ListOp};
 use crate::data::op::{Condition, DeadlineCondition, Op, Reply, Request, Response, SetExpiry};
 use crate::data::terms::Terms;
+use crate::data::unit::{Action, Claim, LockId};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{RequestTicket, ShardOptions};
-use crate::wire::unit::{Action, Claim, Envelope, LockId};
 
 const LOCAL: Consistency = Consistency { read: Level::LocalQuorum, write: Level::LocalQuorum, ..Consistency::ONE };
 
@@ -32,11 +32,11 @@ fn settle(cluster: &mut Cluster) {
 }
 
 fn push() -> Op {
-    ListOp::Push { end: End::Right, values: vec!["job".into()], if_exists: false }.into_op()
+    ListOp::Push { end: End::Right, values: vec!["job".into()], if_exists: false }.into()
 }
 
 fn pop() -> Op {
-    ListOp::Pop { end: End::Left, count: 1 }.into_op()
+    ListOp::Pop { end: End::Left, count: 1 }.into()
 }
 
 fn job() -> Reply {
@@ -59,6 +59,10 @@ fn send(cluster: &mut Cluster, node: usize, key: &str, op: Op) -> RequestTicket 
 /// Returns the response to a request, and its round trips between the zones.
 fn timed(cluster: &mut Cluster, node: usize, key: &str, op: Op) -> (Response, u64) {
     let (began_us, ticket) = (cluster.now.mono_us, send(cluster, node, key, op));
+    await_timed(cluster, ticket, began_us)
+}
+
+fn await_timed(cluster: &mut Cluster, ticket: RequestTicket, began_us: u64) -> (Response, u64) {
     (cluster.answer(ticket).0, (cluster.now.mono_us - began_us + ROUND_TRIP_US / 2) / ROUND_TRIP_US)
 }
 
@@ -104,12 +108,14 @@ fn a_write_without_effect_takes_one_round_trip_although_its_zone_lacks_the_cause
 fn a_command_under_a_lock_takes_one_round_trip() {
     let mut cluster = two_zones(InjectedBug::None);
     let lock = Action::LockAndConfirm { unit: 1, claim: Claim::Firm, waited_us: 0, wait_us: 0 };
-    let request = Request { op_id: None, ..cluster.request("k", lock.into_op(), LOCAL) };
+    let request = Request { op_id: None, ..cluster.request("k", Op::Exists, LOCAL) }.with_action(lock);
     assert_eq!(cluster.call(1, request, Terms::default()).0.result, Ok(Reply::Bool(true)));
     for (op, reply) in [(push(), Reply::Integer(1)), (pop(), job())] {
         settle(&mut cluster);
-        let op = Envelope { action: Action::Run(LockId { unit: 1, node: cluster.nodes[0].0 }), op }.into_op();
-        let (response, trips) = timed(&mut cluster, 1, "k", op);
+        let run = Action::Run(LockId { unit: 1, node: cluster.nodes[0].0 });
+        let (began_us, request) = (cluster.now.mono_us, cluster.request("k", op, LOCAL).with_action(run));
+        let ticket = cluster.submit(1, request, Terms::default());
+        let (response, trips) = await_timed(&mut cluster, ticket, began_us);
         assert_eq!((response.result, trips), (Ok(reply), 1));
     }
 }

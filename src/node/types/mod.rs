@@ -156,15 +156,3 @@ fn distinct<'a, T: Ord + 'a>(items: impl IntoIterator<Item = &'a T>) -> impl Ite
     let mut met = BTreeSet::new();
     items.into_iter().filter(move |one| met.insert(*one))
 }
-
-#[cfg(test)]
-mod tests {
-    use crate::data::extended::{Access, Extended, Tag};
-    use crate::wire::carriers::op::Decoded;
-
-    #[test]
-    fn an_unknown_carrier_that_claims_to_be_a_read_is_planned_as_a_sibling_write() {
-        let op = Extended { tag: Tag(99), access: Access::Read, payload: b"" }.into_op();
-        assert!(op.is_read() && !Decoded::new(&op).operation(&op).needs().is_read());
-    }
-}

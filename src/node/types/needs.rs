@@ -1,9 +1,8 @@
 //! What an operation requires of its coordinator. The coordinator computes this once, when it admits the request.
 
 use crate::data::consistency::Level;
-use crate::data::extended::Access;
 use crate::data::object::Object;
-use crate::data::op::RequestError;
+use crate::data::op::{Access, RequestError};
 use crate::data::path::{Component, Path};
 use crate::data::types::{FIELD_COMPONENTS, Type};
 

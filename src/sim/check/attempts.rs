@@ -15,7 +15,6 @@ use crate::sim::exemption::Exemption;
 use crate::sim::history::{Call, End};
 use crate::sim::ledger::{Change, is_marker};
 use crate::sim::world::World;
-use crate::wire::carriers::op::Decoded;
 
 /// Returns true if `change` belongs to the attempt of `write` whose reply the client received.
 pub(super) fn is_acknowledged(world: &World, write: &Call, change: &Change) -> bool {
@@ -56,8 +55,7 @@ fn supersedes_others(world: &World, write: &Call) -> bool {
 }
 
 fn adds_entries(write: &Call) -> bool {
-    let decoded = Decoded::new(write.op());
-    match decoded.operation(write.op()) {
+    match write.op().operation() {
         Operation::Set(SetOp::Add(_))
         | Operation::Hash(HashOp::Set { .. })
         | Operation::Flag(FlagOp::Set(true))
@@ -80,7 +78,7 @@ pub(super) fn has_declined(evidence: &Evidence, write: &Call, copy: &Change) -> 
     let is_others = |it: &Change| it.log.puts && it.log.op_id != copy.log.op_id && it.at_us <= write.ended_us;
     let is_taken = || world.ghost.ledger.writes_to(&copy.log.key, path(copy)).any(|it| is_others(it) && !is_gone(it));
     let adds_fewer = |count: usize| matches!(write.reply, Some(Reply::Integer(added)) if added < count as i64);
-    match Decoded::new(write.op()).operation(write.op()) {
+    match write.op().operation() {
         Operation::Hash(HashOp::Set { fields, absent_only: true }) => adds_fewer(fields.len()) && is_taken(),
         Operation::Sorted(SortedOp::Add { members, rule, .. }) => {
             rule.presence == Condition::Absent && adds_fewer(members.len()) && is_taken()

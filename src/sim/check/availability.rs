@@ -34,7 +34,6 @@ use crate::data::op::RequestError;
 use crate::data::rerun::Rerun;
 use crate::node::coordinator::{plan, rejected_elsewhere};
 use crate::sim::exemption::Exemption;
-use crate::wire::carriers::op::Decoded;
 
 const DEFAULT_TIMEOUT_US: u64 = 2_000_000;
 /// The time that nodes need to learn that a partition has ended.
@@ -100,7 +99,7 @@ pub(crate) fn check(
         return Ok(());
     }
     let can_run_pop = |node: &usize| is_owner(*node) && view.is_up(world.nodes[*node].id) && has_clear_side(node);
-    let is_pop = is_irreversible && Decoded::new(call.op()).operation(call.op()).is_pop();
+    let is_pop = is_irreversible && call.op().operation().is_pop();
     if world.exempts(Exemption::PopWithoutOwner, call, is_pop && is_split && !reachable.iter().any(can_run_pop)) {
         return Ok(());
     }

@@ -63,7 +63,7 @@ impl<'a> Entry<'a> {
         let mut slots = BTreeMap::<Slot, Vec<&Change>>::new();
         let mut elements = BTreeMap::<(usize, u64), usize>::new();
         // A removal from a stream may write its head.
-        let adds = |it: &Change| !write.op().only_removes() || Type::of_path(path(it)) == Some(Type::Stream);
+        let adds = |it: &Change| !write.request.only_removes() || Type::of_path(path(it)) == Some(Type::Stream);
         // The history has a script's bundle in place of its commands, so only the row shows that a write was a `DEL`.
         let adds =
             |it: &Change| adds(it) && !world.ghost.ledger.content(it).is_some_and(|content| content.is_tombstone);

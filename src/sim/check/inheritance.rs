@@ -19,7 +19,6 @@ use crate::ring::view::View;
 use crate::sim::exemption::Exemption;
 use crate::sim::history::{Call, End};
 use crate::sim::ledger::Change;
-use crate::wire::carriers::op::Decoded;
 
 /// The number of generations through which an anchor is followed as a survivor.
 const LINEAGE_MAX: usize = 8;
@@ -36,7 +35,7 @@ impl<'a> Inheritance<'a> {
     pub fn new(evidence: &Evidence<'a>) -> Self {
         let mut all = Self::default();
         for write in evidence.writes.values().copied() {
-            if write.end == End::Acked && *write.op() == Op::Delete {
+            if write.end == End::Acked && *write.op() == Op::Delete && write.request.is_plain() {
                 all.deletions.entry(&write.request.key).or_default().push(write);
             }
             let copies = Entry::all_of(evidence.look.world, write).into_iter().flat_map(|entry| entry.copies);
@@ -140,9 +139,8 @@ fn must_know(evidence: &Evidence, write: &Call, copy: &Change, change: &Change) 
     let owners =
         || receipt.acks.iter().filter(|ack| ack.stand_in_for.is_none()).filter_map(|ack| world.number_of(ack.node));
     let had_it = |node| world.ghost.logged_us(node, change.dot).is_some_and(|at_us| at_us < write.begun_us);
-    let decoded = Decoded::new(write.op());
     let is_checked_by_owners = matches!(write.op(), Op::Increment { .. } | Op::HashIncrement { .. })
-        || matches!(decoded.operation(write.op()), Operation::Set(SetOp::Add(_)) | Operation::Hash(HashOp::Set { .. }));
+        || matches!(write.op().operation(), Operation::Set(SetOp::Add(_)) | Operation::Hash(HashOp::Set { .. }));
     // The level of the earlier write does not matter once so many owners have it that no pre-read can avoid them all.
     let has_spread = || {
         let can_avoid = |view: &View| {
@@ -153,7 +151,7 @@ fn must_know(evidence: &Evidence, write: &Call, copy: &Change, change: &Change) 
         };
         !receipt.duplicate
             && !receipt.is_degraded()
-            && matches!(decoded.operation(write.op()), Operation::Sorted(_) | Operation::List(_) | Operation::Stream(_))
+            && matches!(write.op().operation(), Operation::Sorted(_) | Operation::List(_) | Operation::Stream(_))
             && !any_view_between(world, write.begun_us, write.ended_us, can_avoid)
     };
     let has_asked = || match is_checked_by_owners {

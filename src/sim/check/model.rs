@@ -13,7 +13,6 @@ use crate::data::op::{Condition, Op, Reply, RequestError, SetExpiry};
 use crate::data::types::Type;
 use crate::sim::list_load::list_op;
 use crate::sim::stream_load::{group_action, stream_op};
-use crate::wire::carriers::reply::stream_reply;
 
 /// At most one of `text`, `members`, `fields`, `elements` and `stream` is not empty.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -62,7 +61,7 @@ impl Model {
         let reply = match (on_list, on_stream, on_group) {
             (Some(op), ..) => apply_to_list(&mut self.elements, op)?,
             (_, Some(op), _) => self.stream.apply(op, time_ms)?,
-            (.., Some(action)) => stream_reply(&self.stream.apply_to_group(action)),
+            (.., Some(action)) => Reply::from(self.stream.apply_to_group(action)),
             _ => self.apply(op, if_equal),
         };
         self.expiry_ms = self.expiry_ms.filter(|_| self.exists());

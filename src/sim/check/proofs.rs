@@ -111,7 +111,7 @@ impl Sent<'_> {
 
     fn is_backed(&self, world: &World, answer: &Evaluated) -> bool {
         let (receipt, request) = (&self.response.receipt, &self.call.request);
-        let writes = !answer.unchanged && !request.op.is_read();
+        let writes = !answer.unchanged && !request.is_read();
         let owners = world.fewest_owners_around(receipt.layout);
         let needed = if writes && request.consistency.write == Level::All { owners } else { owners / 2 + 1 };
         let has_votes = if writes { receipt.fsynced() } else { receipt.owners() } >= usize::from(needed);

@@ -8,7 +8,6 @@ use super::super::history::{Call, End};
 use super::super::world::{Scan, World};
 use crate::data::op::{Key, Op, Reply, SetExpiry};
 use crate::data::path::key_hash;
-use crate::wire::carriers::op::is_carrier;
 
 /// Checks that the history allows the page that a scan returned.
 pub fn judge(world: &World, scan: &Scan) -> Result<(), String> {
@@ -54,8 +53,6 @@ fn only_adds(op: &Op) -> bool {
     match op {
         Op::Set { expiry, .. } => *expiry == SetExpiry::Never,
         Op::Increment { .. } | Op::Append { .. } => true,
-        // A carried operation may remove data, or may have a condition.
-        _ if is_carrier(op) => false,
         Op::SetAdd { .. } | Op::HashSet { .. } | Op::HashIncrement { .. } | Op::SiblingsPut { .. } => true,
         _ => false,
     }

@@ -64,7 +64,7 @@ pub(crate) fn check(world: &World) -> Result<(), String> {
         let request = &world.history.calls[event.call].request;
         partitions.entry(world.partition_of(&request.key)).or_default().push(event);
         // The final removal of an absent member ignores the key's type.
-        if SERIAL_KEYS.contains(&request.key.bytes[0]) && (request.op.is_read() || !request.mixes) {
+        if SERIAL_KEYS.contains(&request.key.bytes[0]) && (request.is_read() || !request.mixes) {
             keys.entry(&request.key).or_default().push(event);
         }
     }

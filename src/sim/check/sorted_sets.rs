@@ -34,7 +34,6 @@ use crate::node::coordinator::plan;
 use crate::node::replica::ordered::score_index;
 use crate::sim::exemption::Exemption;
 use crate::storage::{Space, Storage};
-use crate::wire::carriers::op::Decoded;
 use crate::wire::codec;
 
 /// The largest increment in the workload.
@@ -45,8 +44,7 @@ type Story<'a> = Vec<(&'a Call, Option<Bytes>)>;
 type Stories<'a> = BTreeMap<(&'a Key, Bytes), Story<'a>>;
 
 pub(super) fn sorted_op(call: &Call) -> Option<SortedOp> {
-    let decoded = Decoded::new(call.op());
-    let Operation::Sorted(op) = decoded.operation(call.op()) else { return None };
+    let Operation::Sorted(op) = call.op().operation() else { return None };
     Some(op.clone())
 }
 
@@ -277,8 +275,7 @@ fn may_show_sketch(look: &Look, key: &Key, seen: &Sketch) -> Result<(), String> 
         if call.request.key != *key || !call.may_have_happened() || !look.may_meet(call) {
             continue;
         }
-        let decoded = Decoded::new(call.op());
-        let Operation::HyperLogLog(SketchOp::Merge(added)) = decoded.operation(call.op()) else { continue };
+        let Operation::HyperLogLog(SketchOp::Merge(added)) = call.op().operation() else { continue };
         let is_certain = look.must_meet(call);
         for number in added.numbers() {
             let (block, held) = (added.block(number), seen.block(number));
@@ -339,15 +336,15 @@ pub(crate) fn final_reads(key: &Key, object: &Object, wall_ms: [u64; 2]) -> Vec<
     let mut ops = Vec::new();
     if holds(Type::SortedSet) {
         let selections = [Selection::highest(2), Selection::new(Range::Rank(1, -2))];
-        ops.extend(selections.map(|selection| SortedOp::Range { selection }.into_op()));
-        ops.push(SortedOp::Count { range: Range::ALL }.into_op());
-        ops.push(SortedOp::Rank { member: "m1".into(), reverse: true }.into_op());
+        ops.extend(selections.map(|selection| Op::from(SortedOp::Range { selection })));
+        ops.push(Op::from(SortedOp::Count { range: Range::ALL }));
+        ops.push(Op::from(SortedOp::Rank { member: "m1".into(), reverse: true }));
     }
     if holds(Type::List) {
         let reads = [ListOp::Length, ListOp::Range { start: 0, stop: -1 }, ListOp::Index { index: -4 }];
-        ops.extend(reads.map(ListOp::into_op));
+        ops.extend(reads.map(Op::from));
     }
-    ops.extend(holds(Type::HyperLogLog).then(|| SketchOp::Count.into_op()));
+    ops.extend(holds(Type::HyperLogLog).then(|| Op::from(SketchOp::Count)));
     let expected = |op: Op| {
         let [before, after] = wall_ms.map(|wall_ms| plan::answer(&op, key, object, None, wall_ms));
         (before == after).then_some((op, before))

@@ -69,7 +69,7 @@ pub(super) fn final_reads(object: &Object, wall_ms: u64) -> [(Op, Reply); 2] {
     let entries = live_entries(object, wall_ms);
     let length = Reply::Integer(entries.chunk_by(|one, other| one.id == other.id).count() as i64);
     let pairs = Reply::Pairs(entries.into_iter().map(|entry| (entry.id.to_bytes(), entry.value)).collect());
-    [(StreamOp::Length.into_op(), length), (StreamOp::Range(Span::ALL).into_op(), pairs)]
+    [(Op::from(StreamOp::Length), length), (Op::from(StreamOp::Range(Span::ALL)), pairs)]
 }
 
 /// Makes the last read of each group in a converged cluster, and then checks all rules.

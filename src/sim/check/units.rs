@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
+use crate::data::bundle::{Bundle, Turn, Verdict};
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Response};
-use crate::wire::bundle::{Bundle, Turn, Verdict};
-use crate::wire::unit::LockId;
+use crate::data::unit::LockId;
 
 #[derive(Clone, Copy, Debug)]
 struct Command {

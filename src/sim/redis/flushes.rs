@@ -218,7 +218,7 @@ impl Flushes {
         // A later request can miss the old write if an owner has lost it, or if a second coordinator has run it too.
         let may_miss_old = || {
             let until_us = probe.ended_us.max(world.last_flushing_us(key.namespace));
-            let ran_twice = writes().filter(|call| !call.op().only_removes()).any(|call| {
+            let ran_twice = writes().filter(|call| !call.request.only_removes()).any(|call| {
                 let writers = || world.ghost.ledger.changes_of(call.op_id()).map(|change| change.dot.1.incarnation);
                 writers().min() != writers().max()
             });

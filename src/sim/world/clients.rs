@@ -134,6 +134,8 @@ impl World {
             // Imitate a client that supplies its own operation ID with `TW.ID`.
             alike: random[0] % 4 == 0,
             mixes: random[1] % 16 == 0,
+            action: None,
+            step_role: None,
         };
         step.iter().for_each(|step| self.levels.adapt(number, step, &mut request));
         // The rate-limiter idiom relies on reads and writes that intersect.
@@ -142,7 +144,7 @@ impl World {
             request.timeout_us = 2_000_000;
         }
         // The node chooses the operation ID, as for a Redis client, so the request cannot be retried.
-        let sole = !request.remember && !request.op.is_read();
+        let sole = !request.remember && !request.is_read();
         self.history.calls.push(Call { sole, read, ..Call::new(client, request, self.now_us) });
         self.clients[client].call = Some(number);
         self.send_try(number);
@@ -192,9 +194,9 @@ impl World {
         let held = &mut self.history.calls[call];
         let (tries, sole) = (held.tries, held.sole);
         let mut request = held.request.clone();
-        request.alike &= !sole && !request.op.is_read();
+        request.alike &= !sole && !request.is_read();
         request.fresh &= !request.alike;
-        if held.maybe && !request.alike && !request.op.is_read() {
+        if held.maybe && !request.alike && !request.is_read() {
             request.repeat_after_unknown();
         }
         self.ghost.ledger.sent_us.insert(held.op_id(), self.now_us);

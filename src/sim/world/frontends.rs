@@ -7,10 +7,12 @@ use std::sync::Arc;
 
 use super::events::Event;
 use super::{SLACK_US, World};
+use crate::data::bundle::{Bundle, COMMANDS_MAX, Command, Verdict, Work};
 use crate::data::clock::Now;
 use crate::data::id::OpId;
 use crate::data::op::{Key, Op, Request, RequestError};
 use crate::data::terms::Terms;
+use crate::data::unit::Action;
 use crate::node::coordinator::unit::bundle::Interpreter;
 use crate::node::effects::ClientReply;
 use crate::node::event::{ClientRequest, Event as Input};
@@ -23,9 +25,6 @@ use crate::sim::check::units::Isolation;
 use crate::sim::history::{Call, End};
 use crate::sim::plan::{Fault, Kind, NetworkConditions};
 use crate::sim::redis::Redis;
-use crate::wire::bundle::{Bundle, COMMANDS_MAX, Command, Verdict, Work};
-use crate::wire::carriers::op::Decoded;
-use crate::wire::unit::{Action, Envelope};
 
 /// The tickets of the frontends' requests start here, above those of calls and below those of scans.
 const FIRST_TICKET: u64 = 1 << 62;
@@ -151,10 +150,10 @@ impl World {
     /// Queues a request of the frontend of node `at`, and returns its ticket.
     pub(crate) fn submit(&mut self, at: usize, request: Request, terms: Option<Box<Terms>>, sole: bool) -> u64 {
         self.frontends.tickets += 1;
-        self.frontends.written.extend((!request.op.is_read()).then(|| request.key.clone()));
+        self.frontends.written.extend((!request.is_read()).then(|| request.key.clone()));
         let ticket = FIRST_TICKET | self.frontends.tickets;
         self.trace.line(|| format!("{:>10} frontend {at} submits {ticket:x} {request:?} {terms:?}", self.now_us));
-        let (action, now_us) = (Decoded::open(&request.op).ok().and_then(|(_, action)| action), self.now_us);
+        let (action, now_us) = (request.action.clone(), self.now_us);
         self.frontends.unanswered.insert(ticket, Vec::new());
         match action.as_deref() {
             Some(Action::Bundle(bundle)) => self.note_bundle(at, ticket, &request, bundle),
@@ -180,7 +179,7 @@ impl World {
         if matches!(write.op(), Op::SetPick { .. }) {
             write.end = End::Unknown;
         }
-        let Some(op_id) = write.request.op_id.filter(|_| !write.op().is_read()) else { return };
+        let Some(op_id) = write.request.op_id.filter(|_| !write.request.is_read()) else { return };
         self.ghost.ledger.sent_us.insert(op_id, write.begun_us);
         self.frontends.written.insert(write.request.key.clone());
         self.frontends.writes.entry(op_id).or_insert(write).tries += 1;
@@ -189,12 +188,9 @@ impl World {
 
     fn note_bundle(&mut self, at: usize, ticket: u64, request: &Request, bundle: &Bundle) {
         for (index, Command { key, op, op_id, .. }) in bundle.work.commands().iter().cloned().enumerate() {
-            // The owner may move the command's TTL. An envelope makes the checkers rely on the stored mutations alone.
-            let op = Envelope { action: Action::Visit { wait_us: 0 }, op }.into_op();
-            self.note_frontend_write(
-                (ticket, index),
-                Call::new(at, Request { key, op, op_id, ..request.clone() }, self.now_us),
-            );
+            // The request keeps an action, which hides the operation from the checkers (`Call::op`).
+            let command = Request { key, op, op_id, ..request.clone() }.with_action(Action::Visit { wait_us: 0 });
+            self.note_frontend_write((ticket, index), Call::new(at, command, self.now_us));
         }
         if let (Work::Script { .. }, Some(op_id)) = (&bundle.work, request.op_id) {
             self.frontends.scripts.insert((op_id.wall_ms(), ticket), Call::new(at, request.clone(), self.now_us));
@@ -251,7 +247,7 @@ impl World {
         let verdict = reply.response.result.as_ref().ok().and_then(Verdict::of);
         self.count("sim_scripts_in_lanes", u64::from(matches!(verdict, Some(Verdict::Script { .. }))));
         for (index, op_id) in self.frontends.unanswered.remove(&reply.ticket).unwrap_or_default() {
-            let is_acknowledged = match &verdict {
+            let is_acknowledged = match verdict {
                 None => reply.response.result.is_ok(),
                 Some(Verdict::Results(results)) => results.get(index).is_some_and(Result::is_ok),
                 Some(Verdict::Script { failure, .. }) => failure.is_none(),

@@ -19,7 +19,6 @@ use crate::sim::load;
 use crate::sim::policy_load::{self, Wish};
 use crate::sim::random::Random;
 use crate::sim::stream_load;
-use crate::wire::carriers::op::finish_delete;
 
 /// The rate, in parts per million, at which the reply to a write is lost on its way to the client.
 const LOST_REPLY_PPM: u32 = 50_000;
@@ -174,7 +173,7 @@ impl World {
             return Script { random, plan, number, wall_ms, read: &client.read, has_policies }.draw(kind);
         }
         let (key, op, _) = load::draw(random, &[kind], plan.keys, number, wall_ms, &BTreeMap::new());
-        let op = if op == Op::DeleteRest && number.is_multiple_of(3) { finish_delete() } else { op };
+        let op = if op == Op::DeleteRest && number.is_multiple_of(3) { Op::FinishDelete } else { op };
         vec![PlannedRequest {
             key,
             op,

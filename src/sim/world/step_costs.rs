@@ -7,7 +7,7 @@ use std::cell::RefCell;
 
 use super::World;
 use crate::data::clock::Now;
-use crate::data::op::Op as Command;
+use crate::data::op::{Op as Command, Request};
 use crate::node::effects::Effects;
 use crate::node::event::Event as Input;
 use crate::node::lane::Lane;
@@ -97,7 +97,7 @@ pub(super) struct StepSize {
 impl StepSize {
     pub fn of(inputs: &[Input]) -> Self {
         let bytes = |input: &Input| match input {
-            Input::Request(call) => call.request.op.payload_bytes(),
+            Input::Request(call) => call.request.payload_bytes(),
             Input::Peer(received) => codec::encoded_len(&received.message),
             _ => 0,
         };
@@ -112,13 +112,13 @@ impl StepSize {
     /// Adds the rows that the lane's waiting requests list. A `ZADD` reads first, so it writes its members in the step of a reply.
     /// Also adds a page of the writes that the lane replays, which cannot divide a large write.
     pub fn with_backlog_of(self, lane: &mut Lane) -> Self {
-        let rows = |(op, is_repeated_removal): (&Command, bool)| match op {
+        let rows = |(request, is_repeated_removal): (&Request, bool)| match request.op {
             _ if is_repeated_removal => REPEATED_REMOVAL_MAX,
-            Command::Set { .. } | Command::Append { .. } => 0,
-            _ => op.payload_bytes() / LISTED_ROW_BYTES,
+            Command::Set { .. } | Command::Append { .. } if request.is_plain() => 0,
+            _ => request.payload_bytes() / LISTED_ROW_BYTES,
         };
         let replayed = if lane.shard.replay_due_us() == u64::MAX { 0 } else { REPLAYED_MAX };
-        let listed = self.listed + replayed + lane.shard.waiting_operations().map(rows).sum::<usize>();
+        let listed = self.listed + replayed + lane.shard.waiting_requests().map(rows).sum::<usize>();
         Self { listed, ..self }
     }
 }

@@ -90,7 +90,7 @@ impl Collection {
             let members = pairs.into_iter().map(|(member, score)| Some((member, parse_score(&score)?)));
             let members = members.collect::<Option<_>>();
             let members = members.ok_or_else(|| NotCopied::NotTaken("a score is not a number".into()))?;
-            Ok(SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op())
+            Ok(SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into())
         };
         match self {
             Self::Set => {
@@ -148,7 +148,7 @@ impl Copier<'_> {
         let size = value.len();
         if let Some(sketch) = hyperloglog::decode(&value) {
             let fill = async {
-                self.write(key, SketchOp::Merge(sketch).into_op(), size).await?;
+                self.write(key, Op::from(SketchOp::Merge(sketch)), size).await?;
                 self.expire(key, at_ms).await.map(|()| size as u64)
             };
             return self.replace(key, fill).await;

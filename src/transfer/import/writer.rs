@@ -106,9 +106,9 @@ impl Writer {
     /// Removes the elements of the list that a record replaces. Unless `mixes` is set, a key of another type is an error.
     async fn clear_list(&self, key: &Key, mixes: bool) -> Result<(), Failure> {
         if mixes {
-            let step = Step { op: ListOp::Trim { start: 1, stop: 0 }.into_op(), once: false, mixes };
+            let step = Step { op: Op::from(ListOp::Trim { start: 1, stop: 0 }), once: false, mixes };
             self.send(key, &step, (self.client.next_op_id(), true), false).await?;
-        } else if self.ask(key, ListOp::Length.into_op()).await? != Reply::Integer(0) {
+        } else if self.ask(key, Op::from(ListOp::Length)).await? != Reply::Integer(0) {
             self.ask(key, Op::Delete).await?;
         }
         Ok(())
@@ -117,12 +117,12 @@ impl Writer {
     /// Removes the stream that a record replaces. Unless `mixes` is set, a key of another type is an error.
     async fn clear_stream(&self, key: &Key, mixes: bool) -> Result<(), Failure> {
         if !mixes {
-            self.ask(key, StreamOp::Length.into_op()).await?;
+            self.ask(key, Op::from(StreamOp::Length)).await?;
             return self.ask(key, Op::Delete).await.map(drop);
         }
         let step = |op| Step { op, once: false, mixes };
         // The reads would fail if the key held only other types.
-        let create = step(StreamOp::ImportHead(Head::default()).into_op());
+        let create = step(StreamOp::ImportHead(Head::default()).into());
         self.send(key, &create, (self.client.next_op_id(), true), false).await?;
         let (mut reader, mut removals) = (StreamReader::default(), Vec::new());
         while let Some(op) = reader.request() {

@@ -6,13 +6,12 @@
 //!
 //! Between nodes, a serial write with both `alike` and `fresh` repeats a first attempt that has stored no reply.
 
-use super::op::Decoded;
 use crate::data::op::Request;
 use crate::data::rerun::Rerun;
 
 impl Request {
     pub(crate) fn rerun(&self) -> Rerun {
-        Decoded::open(&self.op).map_or(Rerun::Merges, |(decoded, _)| decoded.operation(&self.op).rerun())
+        self.op.operation().rerun()
     }
 
     /// Prepares the request for another attempt, after one that may have been applied.

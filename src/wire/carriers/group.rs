@@ -1,4 +1,4 @@
-//! The reads of a consumer group that no stretch can express, carried like those of a list (`stretch`), and its replies.
+//! The reads of a consumer group that no stretch can express, carried like those of a list (`stretch`).
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -7,14 +7,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::indexed_read;
-use super::reply::of_stream_reply;
 use crate::data::context::Context;
 use crate::data::id::{Dot, Incarnation};
-use crate::data::op::Reply;
 use crate::data::path::{Component, Path};
 use crate::data::row::Row;
 use crate::data::stream::StreamId;
-use crate::data::stream_group::GroupReply;
 use crate::data::types::RESERVED;
 use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
 use crate::wire::message::Scope;
@@ -114,11 +111,5 @@ impl Report {
             examined: self.examined.max(other.examined),
             ..self
         }
-    }
-}
-
-impl GroupReply {
-    pub(crate) fn of(reply: &Reply) -> Option<Self> {
-        of_stream_reply(reply)
     }
 }

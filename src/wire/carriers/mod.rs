@@ -1,20 +1,15 @@
 //! Converts between the engine's own types and their *carriers*: the types of earlier releases in which they are sent.
 //!
 //! The released types cannot gain variants or fields, so newer features travel in values that no earlier release
-//! produces. Only this module knows those encodings, apart from the header in `data::extended` and the stored rows
-//! in `data::provenance`.
+//! produces. Only this module knows those encodings, apart from the stored rows in `data::provenance`.
 //!
 //! | Module | Meaning | Travels as |
 //! |---|---|---|
-//! | `op` | an operation on a sorted set, a HyperLogLog, a list or a stream; the end of a paged delete; a count | `Op::SiblingsPut` with a reserved context |
-//! | `unit` | a step of a transaction or script | the same |
-//! | `reply` | a stream's reply with several parts | `Reply::Siblings` with a reserved context |
 //! | `scope` | a range of a sorted set, and its summary | a reserved name in `Scope::Fields`, and a sibling row |
 //! | `stretch` | a part of a list or a stream, and its outline | the same |
 //! | `expired` | the expiry rows by which those two reads skip entries | further TTL generations in their lists |
 //! | `group` | the new or pending entries of a consumer group, and their report | a reserved name in `Scope::Fields`, and a sibling row |
 //! | `holdings` | the pending entries of a group by consumer | the same |
-//! | `step_role` | a removal that may run in steps, or one of those steps | `Op::SiblingsPut` with a reserved context |
 //! | `abridged` | a read without the key's garbage | a reserved digest in `Body::Read` |
 //! | `attempt` | an earlier attempt with an unknown outcome | `Request::alike` together with `Request::mixes` |
 //! | `first_reply` | the reply to a write, for its retries | a delta's anchor, a log entry's row, or further operation IDs |
@@ -30,15 +25,11 @@ pub(crate) mod first_reply;
 pub(crate) mod group;
 pub(crate) mod holdings;
 mod indexed_read;
-pub(crate) mod op;
 pub(crate) mod probe;
-pub(crate) mod reply;
 mod resets;
 pub(crate) mod scan;
 pub(crate) mod scope;
-pub(crate) mod step_role;
 pub(crate) mod stretch;
-mod unit;
 
 /// Returns true if `scope` carries a read through an index, instead of naming its rows.
 pub(crate) fn is_indexed(scope: &super::message::Scope) -> bool {

@@ -16,7 +16,6 @@ use super::query;
 use super::receipt::Receipt;
 use super::sorted::{self, Score, Scored};
 use crate::data::decimal::Decimal;
-use crate::data::extended::is_reserved_context;
 use crate::data::list::ListOp;
 use crate::data::op::{Condition, DeadlineCondition, Op, Reply, RequestError, SetExpiry};
 use crate::host::clock;
@@ -299,7 +298,7 @@ impl Action {
                 (key, Op::HashIncrement { field: field.0, by: by.decimal()?, integer: false }, output::counter)
             }
             Self::ListGet { key, length: Some(true), reverse: None, cursor: None, offset: None, limit: None } => {
-                (key, ListOp::Length.into_op(), output::length)
+                (key, Op::from(ListOp::Length), output::length)
             }
             Self::ListGet { length: Some(true), .. } => {
                 return Err(Problem::unprocessable("a read of the length takes no page parameters"));
@@ -309,7 +308,7 @@ impl Action {
             }
             Self::ListPush { key, end, elements } => {
                 let values = Blob::into_bytes(non_empty(elements)?);
-                (key, ListOp::Push { end: end.into(), values, if_exists: false }.into_op(), output::length)
+                (key, Op::from(ListOp::Push { end: end.into(), values, if_exists: false }), output::length)
             }
             Self::ListPop { key, end, count } => {
                 return Ok(ValidAction {
@@ -318,18 +317,18 @@ impl Action {
                 });
             }
             Self::ListSet { key, index, element } => {
-                (key, ListOp::Set { index: index.0, value: element.0 }.into_op(), output::written)
+                (key, Op::from(ListOp::Set { index: index.0, value: element.0 }), output::written)
             }
             Self::ListInsert { key, side, of, element } => {
                 let op = ListOp::Insert { before: side == ListEnd::Left, pivot: of.0, value: element.0 };
-                (key, op.into_op(), output::inserted)
+                (key, Op::from(op), output::inserted)
             }
             Self::ListRemove { key, element, count } => {
                 let op = ListOp::Remove { count: count.map_or(0, |count| count.0), value: element.0 };
-                (key, op.into_op(), output::changed)
+                (key, Op::from(op), output::changed)
             }
             Self::ListTrim { key, start, stop } => {
-                (key, ListOp::Trim { start: start.0, stop: stop.0 }.into_op(), output::written)
+                (key, Op::from(ListOp::Trim { start: start.0, stop: stop.0 }), output::written)
             }
             Self::SortedSetGet { key, member: None, min, max, reverse, offset, limit } => {
                 (key, sorted::range([min, max], reverse == Some(true), offset.unwrap_or(0), limit)?, output::ranking)
@@ -339,8 +338,7 @@ impl Action {
             Self::SortedSetIncrement { key, member, by } => (key, sorted::increment(member, by)?, output::new_score),
             Self::SiblingsGet { key } => (key, Op::SiblingsGet, output::siblings),
             Self::SiblingsPut { key, value, context } => {
-                let context = hex::decode(context.unwrap_or_default()).ok();
-                let context = context.filter(|bytes| !is_reserved_context(bytes)).ok_or(RequestError::BadContext)?;
+                let context = hex::decode(context.unwrap_or_default()).map_err(|_| RequestError::BadContext)?;
                 let context = (!context.is_empty()).then(|| context.into());
                 (key, Op::SiblingsPut { value: value.0, context }, output::sibling_written)
             }

@@ -110,12 +110,12 @@ pub(super) fn page(reverse: bool, cursor: Option<String>, offset: u32, limit: Op
     let id = |cursor| hex::decode(cursor).ok().filter(|id| !id.is_empty() && id.len().is_multiple_of(8));
     let after = cursor.map(|cursor| id(cursor).map(Into::into).ok_or_else(query::bad_cursor)).transpose()?;
     let from = if reverse { End::Right } else { End::Left };
-    Ok(ListOp::Page { from, after, skip: offset.into(), limit: query::page_limit(limit)? }.into_op())
+    Ok(ListOp::Page { from, after, skip: offset.into(), limit: query::page_limit(limit)? }.into())
 }
 
 pub(super) fn pop(end: ListEnd, count: Option<u32>) -> Result<Op, Problem> {
     match count.unwrap_or(1) {
-        count @ 1..=LIMIT_MAX => Ok(ListOp::Pop { end: end.into(), count: count.into() }.into_op()),
+        count @ 1..=LIMIT_MAX => Ok(ListOp::Pop { end: end.into(), count: count.into() }.into()),
         other => Err(Problem::malformed(format!("count: use a whole number from 1 to {LIMIT_MAX}, not {other}"))),
     }
 }

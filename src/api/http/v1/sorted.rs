@@ -81,23 +81,23 @@ pub(super) fn range(bounds: [Option<Score>; 2], reverse: bool, offset: u32, limi
         [min, max] => Range::Score(bound(min)?, bound(max)?),
     };
     let limit = Some(query::page_limit(limit)?.into());
-    Ok(SortedOp::Range { selection: Selection { range, reverse, offset: offset.into(), limit } }.into_op())
+    Ok(SortedOp::Range { selection: Selection { range, reverse, offset: offset.into(), limit } }.into())
 }
 
 pub(super) fn score(member: &Blob) -> Op {
-    SortedOp::Scores { members: vec![member.0.clone()] }.into_op()
+    SortedOp::Scores { members: vec![member.0.clone()] }.into()
 }
 
 pub(super) fn add(members: Vec<Scored>) -> Result<Op, Problem> {
     let members = members.into_iter().map(|scored| Ok((scored.member.0, scored.score.value()?)));
     let members = members.collect::<Result<_, Problem>>()?;
-    Ok(SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op())
+    Ok(SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into())
 }
 
 pub(super) fn remove(members: Vec<Blob>) -> Op {
-    SortedOp::Remove { members: Blob::into_bytes(members) }.into_op()
+    SortedOp::Remove { members: Blob::into_bytes(members) }.into()
 }
 
 pub(super) fn increment(member: Blob, by: Score) -> Result<Op, Problem> {
-    Ok(SortedOp::Increment { member: member.0, by: by.value()?, rule: ScoreRule::ALWAYS }.into_op())
+    Ok(SortedOp::Increment { member: member.0, by: by.value()?, rule: ScoreRule::ALWAYS }.into())
 }

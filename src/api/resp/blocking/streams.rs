@@ -19,7 +19,6 @@ use crate::data::path::key_hash;
 use crate::data::stream::Head;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::wakeups::{Place, stream_hash};
-use crate::wire::carriers::reply::of_stream_reply;
 
 /// The most concurrent requests of one waiter.
 const READS_AT_ONCE: usize = 32;
@@ -55,8 +54,8 @@ impl Waiter {
             unchecked.extend(due[results.len()..].iter().map(|at| hashes[*at]));
             for (at, result) in results {
                 if let (Ok(reply), Start::New, false) = (&result, starts[at], has_group) {
-                    starts[at] =
-                        Start::After(of_stream_reply::<Option<Head>>(reply).flatten().unwrap_or_default().last_id);
+                    let head = if let Reply::StreamHead(Some(head)) = reply { *head } else { Head::default() };
+                    starts[at] = Start::After(head.last_id);
                 }
                 let was_empty = self.empty_streams.contains(&at);
                 let failure: ErrorReply = match result.map(|reply| read.found(starts[at], &reply)) {
@@ -109,7 +108,7 @@ impl Waiter {
             (self.server.clone(), self.node.clone(), self.first_turn, self.sender.guarantees.own);
         // A policy's maximum age would be reported only to the reader that has fetched.
         let may_share = self.has_waited
-            && request.op.is_read()
+            && request.is_read()
             && !self.needs_proofs()
             && policies_of(&self.sender.backend, std::slice::from_ref(&request.key)).is_empty();
         async move {

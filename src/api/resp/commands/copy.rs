@@ -170,7 +170,7 @@ impl Transfer {
                 return self.drain_sorted_set(SortedDrain { copied, ..SortedDrain::default() });
             }
             // Elements, members and entries that were added meanwhile stay in the source.
-            Value::List { ids, .. } => self.batches.split(&ids, Bytes::len, |ids| ListOp::RemoveIds { ids }.into_op()),
+            Value::List { ids, .. } => self.batches.split(&ids, Bytes::len, |ids| Op::from(ListOp::RemoveIds { ids })),
             Value::Set(members) => self.batches.split(&members, Bytes::len, |members| Op::SetRemove { members }),
             Value::Stream(pieces) => {
                 let bytes_max = self.batches.bytes_max;
@@ -218,7 +218,7 @@ impl Transfer {
     /// destination again.
     fn drain_sorted_set(self, mut drain: SortedDrain) -> Plan {
         let op = SortedOp::RemoveRange { selection: Selection::lowest(STEP_ENTRIES_MAX as u64), returns: true };
-        try_step(self.from.clone(), op.into_op(), source_remains, move |removed| {
+        try_step(self.from.clone(), op.into(), source_remains, move |removed| {
             let Some(members) = sorted::members_of(&removed) else { return Plan::Now(unexpected(&removed)) };
             let is_last = members.len() < STEP_ENTRIES_MAX;
             let members = drain.record(members);
@@ -269,7 +269,7 @@ impl SortedDrain {
 /// Returns the write that puts a removed member back into the source. It adds the score instead of setting it, so that
 /// it does not overwrite increments made since the removal.
 fn restore((member, by): Scored) -> Op {
-    SortedOp::Increment { member, by, rule: ScoreRule::ALWAYS }.into_op()
+    SortedOp::Increment { member, by, rule: ScoreRule::ALWAYS }.into()
 }
 
 /// Returns the error reply for a failed removal of the source. It warns against repeating the command, which would

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::prelude::*;
 use crate::data::hyperloglog::{Sketch, SketchOp};
-use crate::data::op::{Key, Reply};
+use crate::data::op::{Key, Op, Reply};
 
 const GROUP: &str = "hyperloglog";
 
@@ -16,12 +16,12 @@ pub(super) const COMMANDS: &[Command] = &[
 
 fn pfadd(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let op = SketchOp::Merge(Sketch::of(&call.arguments[2..]));
-    Ok(Plan::one(&call.arguments[1], op.into_op(), shape::integer))
+    Ok(Plan::one(&call.arguments[1], op.into(), shape::integer))
 }
 
 /// Plans reading `keys`, followed by the plan that `next` builds from the union of their sketches.
 fn with_union(keys: &[Bytes], next: impl FnOnce(Sketch) -> Plan + Send + 'static) -> Plan {
-    let reads = keys.iter().map(|key| (Key::new(key.clone()), SketchOp::Registers.into_op())).collect();
+    let reads = keys.iter().map(|key| (Key::new(key.clone()), Op::from(SketchOp::Registers))).collect();
     Plan::many_then(reads, move |replies| {
         let mut union = Sketch::default();
         for reply in replies {
@@ -37,7 +37,7 @@ fn with_union(keys: &[Bytes], next: impl FnOnce(Sketch) -> Plan + Send + 'static
 
 fn pfcount(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     Ok(match distinct(&call.arguments[1..]).as_slice() {
-        [key] => Plan::one(key, SketchOp::Count.into_op(), shape::integer),
+        [key] => Plan::one(key, SketchOp::Count.into(), shape::integer),
         keys => with_union(keys, |union| Plan::Now(Frame::Integer(i64::try_from(union.count()).unwrap_or(i64::MAX)))),
     })
 }
@@ -46,7 +46,7 @@ fn pfmerge(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     // The destination is the first of the distinct keys.
     let keys = distinct(&call.arguments[1..]);
     let destination = keys[0].clone();
-    let write = move |union| Plan::one(&destination, SketchOp::Merge(union).into_op(), |_| Frame::OK);
+    let write = move |union| Plan::one(&destination, SketchOp::Merge(union).into(), |_| Frame::OK);
     if keys.len() == 1 {
         return Ok(write(Sketch::default()));
     }

@@ -26,13 +26,13 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 fn plan(call: &Call<'_>, op: ListOp, shape: fn(Reply) -> Frame) -> Result<Plan, Refusal> {
-    Ok(Plan::one(&call.arguments[1], op.into_op(), shape))
+    Ok(Plan::one(&call.arguments[1], op.into(), shape))
 }
 
 /// Plans a reply that depends only on whether the list exists.
 fn by_presence(call: &Call<'_>, missing: Frame, present: Frame) -> Result<Plan, Refusal> {
     let shape = move |length| if length == Reply::Integer(0) { missing } else { present };
-    Ok(Plan::one_with(&call.arguments[1], ListOp::Length.into_op(), shape))
+    Ok(Plan::one_with(&call.arguments[1], ListOp::Length.into(), shape))
 }
 
 fn end_of(call: &Call<'_>) -> End {
@@ -127,7 +127,7 @@ fn lpos(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         }
     }
     let op = ListOp::Positions { value: call.arguments[2].clone(), rank: first, count: count.unwrap_or(1), max_len };
-    Ok(Plan::one_with(&call.arguments[1], op.into_op(), move |reply| {
+    Ok(Plan::one_with(&call.arguments[1], op.into(), move |reply| {
         let Some(indexes) = list::positions_of(&reply) else { return unexpected(&reply) };
         let mut indexes = indexes.into_iter().map(Frame::unsigned);
         if count.is_some() { Frame::Array(indexes.collect()) } else { indexes.next().unwrap_or(Frame::Null) }

@@ -58,13 +58,13 @@ fn usage(key: Key, limit: u32) -> Plan {
             Type::Set => (Op::SetLength, Op::SetPage { from: 0, limit }),
             Type::Hash => (Op::HashLength, Op::HashPage { from: 0, limit }),
             Type::SortedSet => {
-                (SortedOp::Count { range: Range::ALL }.into_op(), SortedOp::Page { from: 0, limit }.into_op())
+                (Op::from(SortedOp::Count { range: Range::ALL }), Op::from(SortedOp::Page { from: 0, limit }))
             }
             Type::List => {
-                (ListOp::Length.into_op(), ListOp::Page { from: End::Left, after: None, skip: 0, limit }.into_op())
+                (Op::from(ListOp::Length), Op::from(ListOp::Page { from: End::Left, after: None, skip: 0, limit }))
             }
             Type::Stream => {
-                (StreamOp::Length.into_op(), StreamOp::Page(Span { count: u64::from(limit), ..Span::ALL }).into_op())
+                (Op::from(StreamOp::Length), Op::from(StreamOp::Page(Span { count: u64::from(limit), ..Span::ALL })))
             }
             Type::HyperLogLog => return Plan::Now(total(REGISTERS as u64)),
             Type::String | Type::Siblings | Type::Flag => {

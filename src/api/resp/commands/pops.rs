@@ -170,8 +170,8 @@ fn move_element(source: Bytes, pop: Pop, (destination, end): (Bytes, End), bug: 
         let mut steps = [(destination, push), (source, ListOp::RemoveId { id })];
         steps.rotate_left(usize::from(bug == InjectedBug::MoveRemovesFirst));
         let [(first_key, first), (second_key, second)] = steps;
-        Plan::then(&first_key, first.into_op(), move |_| {
-            Plan::one_with(&second_key, second.into_op(), move |_| Frame::Bulk(value))
+        Plan::then(&first_key, first.into(), move |_| {
+            Plan::one_with(&second_key, second.into(), move |_| Frame::Bulk(value))
         })
     })
 }

@@ -194,7 +194,7 @@ impl Input {
 }
 
 fn page(from: u64) -> Op {
-    SortedOp::Page { from, limit: PAGE_PLACES }.into_op()
+    SortedOp::Page { from, limit: PAGE_PLACES }.into()
 }
 
 /// Reads all `inputs` side by side, and continues with `then`. `later` lists the keys that the command will write.
@@ -251,7 +251,7 @@ fn zrangestore(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     }
     let (selection, _) = range_selection(call.name, &call.arguments[3..])?;
     let (source, destination) = (Input::new(&call.arguments[2], OtherType::Fail), Destination::of(call)?);
-    let range = vec![(source.key.clone(), SortedOp::Range { selection: selection.clone() }.into_op())];
+    let range = vec![(source.key.clone(), Op::from(SortedOp::Range { selection: selection.clone() }))];
     Ok(Plan::with_results(range, vec![destination.key.clone()], move |mut results| match results.remove(0) {
         Ok(reply) => match sorted::members_of(&reply) {
             Some(members) => destination.replace(members.into_iter().collect()),
@@ -298,7 +298,7 @@ impl Destination {
             let surplus: Vec<Bytes> = held.filter(|member| !result.contains_key(member)).collect();
             let count = Frame::unsigned(result.len() as u64);
             ops.extend(self.batches.score_writes(&Vec::from_iter(result)));
-            ops.extend(self.batches.split(&surplus, Bytes::len, |members| SortedOp::Remove { members }.into_op()));
+            ops.extend(self.batches.split(&surplus, Bytes::len, |members| Op::from(SortedOp::Remove { members })));
             steps(key, ops, error::frame, Box::new(move || Plan::Now(count)))
         })
     }

@@ -83,7 +83,7 @@ impl Listing {
 
     /// Plans `op`, whose reply lists members.
     fn plan(self, key: &Bytes, op: SortedOp) -> Plan {
-        Plan::one_with(key, op.into_op(), move |reply| match sorted::members_of(&reply) {
+        Plan::one_with(key, op.into(), move |reply| match sorted::members_of(&reply) {
             Some(members) => self.frame(members),
             None => unexpected(&reply),
         })
@@ -124,32 +124,32 @@ fn zadd(call: &mut Call<'_>) -> Result<Plan, Refusal> {
             return Err("ERR INCR option supports a single increment-element pair".into());
         };
         let op = SortedOp::Increment { member: member.clone(), by: score(by)?, rule };
-        return Ok(Plan::one(key, op.into_op(), first_score));
+        return Ok(Plan::one(key, op.into(), first_score));
     }
     let members = pairs.as_chunks::<2>().0.iter().map(|pair| Ok((pair[1].clone(), score(&pair[0])?)));
     let members = members.collect::<Result<Vec<Scored>, Refusal>>()?;
-    Ok(Plan::one(key, SortedOp::Add { members, rule, counts_changes }.into_op(), shape::integer))
+    Ok(Plan::one(key, SortedOp::Add { members, rule, counts_changes }.into(), shape::integer))
 }
 
 fn zincrby(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let (by, member) = (score(&call.arguments[2])?, call.arguments[3].clone());
     let op = SortedOp::Increment { member, by, rule: ScoreRule::ALWAYS };
-    Ok(Plan::one(&call.arguments[1], op.into_op(), first_score))
+    Ok(Plan::one(&call.arguments[1], op.into(), first_score))
 }
 
 fn zrem(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let op = SortedOp::Remove { members: call.arguments[2..].to_vec() };
-    Ok(Plan::one(&call.arguments[1], op.into_op(), shape::integer))
+    Ok(Plan::one(&call.arguments[1], op.into(), shape::integer))
 }
 
 fn zscore(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let op = SortedOp::Scores { members: call.arguments[2..].to_vec() };
-    Ok(Plan::one(&call.arguments[1], op.into_op(), first_score))
+    Ok(Plan::one(&call.arguments[1], op.into(), first_score))
 }
 
 fn zmscore(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let op = SortedOp::Scores { members: call.arguments[2..].to_vec() };
-    Ok(Plan::one(&call.arguments[1], op.into_op(), |reply| match sorted::scores_of(&reply) {
+    Ok(Plan::one(&call.arguments[1], op.into(), |reply| match sorted::scores_of(&reply) {
         Some(scores) => Frame::Array(scores.into_iter().map(|score| score.map_or(Frame::Null, double)).collect()),
         None => unexpected(&reply),
     }))
@@ -213,7 +213,7 @@ fn zcount(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         [_, _, min, max] => By::of_command(call.name).range(min, max)?,
         _ => Range::ALL,
     };
-    Ok(Plan::one(&call.arguments[1], SortedOp::Count { range }.into_op(), shape::integer))
+    Ok(Plan::one(&call.arguments[1], SortedOp::Count { range }.into(), shape::integer))
 }
 
 fn zrank(call: &mut Call<'_>) -> Result<Plan, Refusal> {
@@ -224,7 +224,7 @@ fn zrank(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         _ => return Err(error::wrong_arity(call.name)),
     };
     let op = SortedOp::Rank { member: call.arguments[2].clone(), reverse: call.name == "zrevrank" };
-    Ok(Plan::one_with(&call.arguments[1], op.into_op(), move |reply| match (sorted::rank_of(&reply), with_score) {
+    Ok(Plan::one_with(&call.arguments[1], op.into(), move |reply| match (sorted::rank_of(&reply), with_score) {
         (Some(Some((rank, _))), false) => Frame::Integer(rank as i64),
         (Some(Some((rank, score))), true) => Frame::Array(vec![Frame::Integer(rank as i64), double(score)]),
         (Some(None), false) => Frame::Null,
@@ -275,7 +275,7 @@ pub(super) fn range_selection(name: &str, arguments: &[Bytes]) -> Result<(Select
 
 fn zremrange(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let selection = Selection::new(By::of_command(call.name).range(&call.arguments[2], &call.arguments[3])?);
-    Ok(Plan::one(&call.arguments[1], SortedOp::RemoveRange { selection, returns: false }.into_op(), shape::integer))
+    Ok(Plan::one(&call.arguments[1], SortedOp::RemoveRange { selection, returns: false }.into(), shape::integer))
 }
 
 fn zpop(call: &mut Call<'_>) -> Result<Plan, Refusal> {
@@ -291,7 +291,7 @@ fn zpop(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 fn zrandmember(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let (key, seed) = (&call.arguments[1], call.facts.random_u64());
     let Some(count) = call.arguments.get(2) else {
-        return Ok(Plan::one(key, SortedOp::Pick { count: 1, seed }.into_op(), |reply| match reply {
+        return Ok(Plan::one(key, SortedOp::Pick { count: 1, seed }.into(), |reply| match reply {
             Reply::Pairs(pairs) => Frame::bulk(pairs.into_iter().next().map(|(member, _)| member)),
             other => unexpected(&other),
         }));
@@ -307,7 +307,7 @@ fn zrandmember(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     }
     check_pick_count(count)?;
     let op = SortedOp::Pick { count: (count.unsigned_abs() * 16).min(REPEATED_FROM_MAX) as u32, seed };
-    Ok(Plan::one_with(key, op.into_op(), move |reply| match sorted::members_of(&reply) {
+    Ok(Plan::one_with(key, op.into(), move |reply| match sorted::members_of(&reply) {
         Some(members) => budget::check_size(listing.frame(pick(members, count, seed))),
         None => unexpected(&reply),
     }))
@@ -316,7 +316,7 @@ fn zrandmember(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 fn zscan(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let options = ScanOptions::parse(call, 2)?;
     let op = SortedOp::Page { from: options.cursor, limit: options.count };
-    Ok(Plan::one_with(&call.arguments[1], op.into_op(), move |reply| {
+    Ok(Plan::one_with(&call.arguments[1], op.into(), move |reply| {
         let Some((members, next)) = sorted::page_of(&reply) else { return unexpected(&reply) };
         let pair = |(member, score): Scored| [Frame::Bulk(member), Frame::text(sorted::format_score(score))];
         page(members, |(member, _)| member, next, &options, |members| members.into_iter().flat_map(pair).collect())

@@ -94,7 +94,7 @@ impl Batches {
     }
 
     pub fn score_writes(self, members: &[Scored]) -> Vec<Op> {
-        let add = |members| SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op();
+        let add = |members| Op::from(SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false });
         self.split(members, |(member, _): &Scored| member.len(), add)
     }
 }

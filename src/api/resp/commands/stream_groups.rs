@@ -6,6 +6,7 @@ use super::prelude::*;
 use super::{stream_report, streams};
 use crate::api::resp::stream::read::probe_group;
 use crate::api::resp::stream::syntax::{self, entry_frames, id_frame};
+use crate::data::op::Op;
 use crate::data::stream::{StreamId, StreamOp};
 use crate::data::stream_group::{Claim, ClaimTime, GroupAction, GroupOp, GroupReply};
 
@@ -48,7 +49,7 @@ enum Kind {
 fn plan(names: &[Bytes], kind: Kind, action: Result<GroupAction, Refusal>) -> Result<Plan, Refusal> {
     let (key, group) = (names[0].clone(), names.get(1).cloned().unwrap_or_default());
     let (op, refusal) = match action {
-        Ok(action) => (GroupOp { group: group.clone(), action }.into_op(), None),
+        Ok(action) => (Op::from(GroupOp { group: group.clone(), action }), None),
         Err(refusal) => (probe_group(group.clone()), Some(refusal)),
     };
     Ok(Plan::one_with(&names[0], op, move |reply| {
@@ -179,7 +180,7 @@ fn set_start(call: &Call<'_>, creates: bool, id: &[u8], options: &[Bytes]) -> Re
 fn xinfo(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let names = &call.arguments[2..];
     match (word(&call.arguments[1]).as_str(), names) {
-        ("STREAM", [key]) => Ok(Plan::one(key, StreamOp::Info.into_op(), streams::info)),
+        ("STREAM", [key]) => Ok(Plan::one(key, StreamOp::Info.into(), streams::info)),
         ("STREAM", [key, full]) if is(full, "FULL") => Ok(stream_report::plan(key, None)),
         ("STREAM", [key, full, option, count]) if is(full, "FULL") && is(option, "COUNT") => {
             Ok(stream_report::plan(key, Some(integer(count)?)))

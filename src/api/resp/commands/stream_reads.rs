@@ -74,16 +74,15 @@ fn xread(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::op::RequestError;
+    use crate::data::op::{Reply, RequestError};
     use crate::data::stream::{Entry, StreamId};
     use crate::data::stream_group::GroupReply;
-    use crate::wire::carriers::reply::stream_reply;
 
     #[test]
     fn an_error_replaces_only_entries_that_are_pending() {
         let (entries, next) = (vec![Entry::new(StreamId::MAX, 1, &[])], StreamId::MIN);
         let delivered =
-            stream_reply(&GroupReply::Delivered { entries, deleted: Vec::new(), next, is_new_consumer: false });
+            Reply::from(GroupReply::Delivered { entries, deleted: Vec::new(), next, is_new_consumer: false });
         for line in ["XREADGROUP GROUP g c STREAMS a b > >", "XREADGROUP GROUP g c NOACK STREAMS a b > >"] {
             let read = StreamRead::parse(&Vec::from_iter(line.split(' ').map(Bytes::from))).unwrap().0;
             let streams = ["a", "b"].map(|key| (Bytes::from(key), Start::New));

@@ -9,7 +9,6 @@ use crate::api::resp::stream::syntax::{entry_frames, id_frame};
 use crate::data::op::{Key, Op, Reply};
 use crate::data::stream::{Info, Span, StreamId, StreamOp, entries_of};
 use crate::data::stream_group::{Consumer, GroupAction, GroupInfo, GroupOp, GroupReply, Pending};
-use crate::wire::carriers::reply::of_stream_reply;
 
 const DEFAULT_COUNT: u64 = 10;
 /// The most groups and consumers, together, in one reply.
@@ -24,14 +23,13 @@ pub(super) fn plan(key: &Bytes, count: Option<i64>) -> Plan {
     };
     let key = Key::new(key.clone());
     let reads = vec![
-        (key.clone(), StreamOp::Info.into_op()),
-        (key.clone(), StreamOp::Range(Span { count, ..Span::ALL }).into_op()),
-        (key.clone(), GroupOp { group: Bytes::new(), action: GroupAction::Groups }.into_op()),
+        (key.clone(), Op::from(StreamOp::Info)),
+        (key.clone(), Op::from(StreamOp::Range(Span { count, ..Span::ALL }))),
+        (key.clone(), Op::from(GroupOp { group: Bytes::new(), action: GroupAction::Groups })),
     ];
     Plan::many_then(reads, move |replies| {
-        let Some(info) = of_stream_reply::<Option<Info>>(&replies[0]).flatten() else {
-            return Plan::Now(Frame::error(error::NO_SUCH_KEY));
-        };
+        let Reply::StreamInfo(Some(info)) = &replies[0] else { return Plan::Now(Frame::error(error::NO_SUCH_KEY)) };
+        let info = Info::clone(info);
         let Some(entries) = entries_of(&replies[1]) else { return Plan::Now(unexpected(&replies[1])) };
         let groups = match GroupReply::of(&replies[2]) {
             Some(GroupReply::Groups(groups)) => groups,
@@ -58,7 +56,7 @@ struct Report {
 
 impl Report {
     fn request(&self, group: &GroupInfo, action: GroupAction) -> (Key, Op) {
-        (self.key.clone(), GroupOp { group: group.name.clone(), action }.into_op())
+        (self.key.clone(), Op::from(GroupOp { group: group.name.clone(), action }))
     }
 
     fn read_consumers(self) -> Plan {

@@ -5,10 +5,9 @@ use bytes::Bytes;
 use super::prelude::*;
 use crate::api::resp::stream::syntax::{self, entry_frames, id_frame};
 use crate::data::list::End;
-use crate::data::op::{Key, Reply, RequestError};
-use crate::data::stream::{Entry, Head, Info, Keep, NewId, Span, StreamId, StreamOp, Trim, entries_of};
+use crate::data::op::{Key, Op, Reply, RequestError};
+use crate::data::stream::{Entry, Info, Keep, NewId, Span, StreamId, StreamOp, Trim, entries_of};
 use crate::node::types::check_count;
-use crate::wire::carriers::reply::of_stream_reply;
 
 const GROUP: &str = "stream";
 /// The most entries that a trim with `~` removes by default.
@@ -25,13 +24,13 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 fn plan(call: &Call<'_>, op: StreamOp, shape: fn(Reply) -> Frame) -> Result<Plan, Refusal> {
-    Ok(Plan::one(&call.arguments[1], op.into_op(), shape))
+    Ok(Plan::one(&call.arguments[1], op.into(), shape))
 }
 
 /// Plans a reply that depends only on whether the stream exists.
 pub(super) fn by_presence(key: &Bytes, missing: Frame, present: Frame) -> Result<Plan, Refusal> {
-    let shape = move |reply: Reply| of_stream_reply::<Option<Head>>(&reply).flatten().map_or(missing, |_| present);
-    Ok(Plan::one_with(key, StreamOp::Head.into_op(), shape))
+    let shape = move |reply: Reply| if matches!(reply, Reply::StreamHead(Some(_))) { present } else { missing };
+    Ok(Plan::one_with(key, StreamOp::Head.into(), shape))
 }
 
 fn unsigned(argument: &[u8], negative: &'static str) -> Result<u64, Refusal> {
@@ -99,11 +98,11 @@ fn xadd(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     };
     // A trim that is too large for a serial addition follows it.
     let (key, untrimmed) = (call.arguments[1].clone(), add(None));
-    let first = vec![(Key::new(key.clone()), add(trim).into_op())];
+    let first = vec![(Key::new(key.clone()), Op::from(add(trim)))];
     Ok(Plan::with_results(first, Vec::new(), move |mut results| match results.remove(0) {
         Ok(added) => Plan::Now(shape::value(added)),
-        Err(RequestError::CollectionTooLarge { .. }) => Plan::then(&key.clone(), untrimmed.into_op(), move |added| {
-            Plan::one_with(&key, StreamOp::Trim(exact).into_op(), move |_| shape::value(added))
+        Err(RequestError::CollectionTooLarge { .. }) => Plan::then(&key.clone(), untrimmed.into(), move |added| {
+            Plan::one_with(&key, StreamOp::Trim(exact).into(), move |_| shape::value(added))
         }),
         Err(error) => Plan::Now(error::frame(&error)),
     }))
@@ -167,7 +166,7 @@ pub(super) fn summary(info: &Info) -> Vec<(&'static str, Frame)> {
 
 /// Returns the reply to `XINFO STREAM` without `FULL`.
 pub(super) fn info(reply: Reply) -> Frame {
-    let Some(info) = of_stream_reply::<Option<Info>>(&reply).flatten() else {
+    let Reply::StreamInfo(Some(info)) = reply else {
         return Frame::error(error::NO_SUCH_KEY);
     };
     let entry = |entry: Option<Entry>| entry_frames(entry.as_slice()).pop().unwrap_or(Frame::Null);

@@ -10,7 +10,6 @@ use crate::api::resp::guarantees::{Evidence, Guarantees, Overrides, SessionChoic
 use crate::api::resp::plan::RequestOptions;
 use crate::data::choices::{Choice, Choices, check_fallback};
 use crate::data::consistency::{Consistency, Level, Receipt};
-use crate::data::extended::is_reserved_context;
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Op, Reply};
 use crate::data::terms::TermsError;
@@ -432,7 +431,7 @@ fn put(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         [] => None,
         [option, text] if is(option, "CONTEXT") => {
             let unread = || error::of(&crate::data::op::RequestError::BadContext);
-            let context = hex::decode(text).ok().map(Bytes::from).filter(|context| !is_reserved_context(context));
+            let context = hex::decode(text).ok().map(Bytes::from);
             Some(context.ok_or_else(unread)?).filter(|context| !context.is_empty())
         }
         _ => return Err(SYNTAX.into()),

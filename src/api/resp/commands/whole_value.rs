@@ -34,7 +34,7 @@ pub(super) fn read(key: Key, types: &[Type], next: impl FnOnce(Option<Value>) ->
         Type::SortedSet => return reader.sorted_set(Vec::new(), 0),
         Type::List => return reader.list(Vec::new(), None),
         Type::Stream => return reader.stream(StreamReader::default(), Vec::new()),
-        Type::HyperLogLog => SketchOp::Registers.into_op(),
+        Type::HyperLogLog => Op::from(SketchOp::Registers),
         Type::Siblings => Op::SiblingsGet,
         Type::Flag => Op::FlagGet,
     };
@@ -65,7 +65,7 @@ impl Reader {
 
     /// Reads a sorted set from the cursor `from` on. `read` holds the members of the earlier pages.
     fn sorted_set(self, mut read: Vec<Scored>, from: u64) -> Plan {
-        let op = SortedOp::Page { from, limit: STEP_ENTRIES_MAX as u32 }.into_op();
+        let op = Op::from(SortedOp::Page { from, limit: STEP_ENTRIES_MAX as u32 });
         step(self.key.clone(), op, move |page| {
             let Some((members, next)) = sorted::page_of(&page) else { return Plan::Now(unexpected(&page)) };
             read.extend(members);
@@ -78,7 +78,7 @@ impl Reader {
 
     /// Reads a list beyond the ID `after`. `read` holds the IDs and values of the earlier pages.
     fn list(self, mut read: Vec<(Bytes, Bytes)>, after: Option<Bytes>) -> Plan {
-        let op = ListOp::Page { from: End::Left, after, skip: 0, limit: STEP_ENTRIES_MAX as u32 }.into_op();
+        let op = Op::from(ListOp::Page { from: End::Left, after, skip: 0, limit: STEP_ENTRIES_MAX as u32 });
         step(self.key.clone(), op, move |page| {
             let Some((elements, next)) = list::page_of(&page) else { return Plan::Now(unexpected(&page)) };
             read.extend(elements.into_iter().map(|element| (element.id, element.value)));
@@ -127,7 +127,7 @@ impl Destination {
             Value::SortedSet(members) => self.batches.score_writes(members),
             Value::List { elements, .. } => self.list_writes(elements),
             Value::Stream(pieces) => pieces.iter().flat_map(|piece| piece.writes(self.batches.bytes_max)).collect(),
-            Value::HyperLogLog(sketch) => vec![SketchOp::Merge(sketch.clone()).into_op()],
+            Value::HyperLogLog(sketch) => vec![Op::from(SketchOp::Merge(sketch.clone()))],
             Value::Siblings(values) => {
                 values.iter().map(|value| Op::SiblingsPut { value: value.clone(), context: None }).collect()
             }
@@ -143,8 +143,8 @@ impl Destination {
             let first = written;
             written += values.len() as u64;
             match self.is_move {
-                true => ListOp::Push { end: End::Right, values, if_exists: false }.into_op(),
-                false => ListOp::Import { first, values }.into_op(),
+                true => Op::from(ListOp::Push { end: End::Right, values, if_exists: false }),
+                false => Op::from(ListOp::Import { first, values }),
             }
         })
     }

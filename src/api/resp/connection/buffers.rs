@@ -33,7 +33,7 @@ fn returns_values(op: &Op) -> bool {
             | Op::Set { old: true, .. }
             | Op::SetPick { remove: true, .. }
             | Op::SiblingsPut { .. }
-    )
+    ) || op.has_typed_operation()
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {

@@ -12,18 +12,16 @@ use crate::data::choices::Choices;
 use crate::data::id::{NodeId, OpId};
 use crate::data::list::ListOp;
 use crate::data::op::{Op, Outcome, Reply, Request, RequestError, Response};
-use crate::data::operation::Operation;
+use crate::data::step::StepRole;
 use crate::data::terms::Terms;
+use crate::data::unit::{Action, Claim, LockId};
 use crate::host::clock::mono_us;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::member::Member;
 use crate::host::paged_delete::StepExecutor;
 use crate::host::runtime;
 use crate::node::coordinator::{LOCK_TIMEOUT_US, waited_too_long};
-use crate::wire::carriers::op::Decoded;
-use crate::wire::carriers::step_role::StepRole;
 use crate::wire::message::STEP_ROWS;
-use crate::wire::unit::{Action, Claim, Envelope, LockId};
 
 /// The reads with which a removal finds its range.
 const FIRST_STEPS: usize = 16;
@@ -69,7 +67,7 @@ impl<'a, B: Backend> Hold<'a, B> {
     /// Returns the future of a request about the lock. It needs none of the command's guarantees.
     fn send(&self, node: &dyn Member, action: Action) -> impl Future<Output = Response> + Send + use<B> {
         let timeout_us = self.whole.timeout_us.min(LOCK_TIMEOUT_US);
-        let mut request = Request::new(self.whole.key.clone(), action.into_op());
+        let mut request = Request::new(self.whole.key.clone(), Op::Exists).with_action(action);
         (request.consistency, request.timeout_us) = (self.whole.consistency, timeout_us);
         node.complete(&mut request, &mut Terms::default(), Choices::default());
         let node = node.shared();
@@ -171,23 +169,22 @@ impl<B: Backend> Holder for Hold<'_, B> {
 impl<B: Backend> StepExecutor for Hold<'_, B> {
     async fn step(&self, mut request: Request) -> Response {
         if self.node.is_some() && is_part(&request.op) {
-            request.op = StepRole::Part.around(&request.op);
+            request.step_role = Some(StepRole::Part);
         }
         let connected = Arc::default();
         let steps = Through { hung_up: if self.is_held() { &connected } else { self.steps.hung_up }, ..self.steps };
         let Some(lock_id) = self.next_lock() else { return steps.step(request).await };
-        let op = Envelope { action: Action::Run(lock_id), op: request.op.clone() }.into_op();
-        let first = steps.step(Request { op, ..request.clone() }).await;
+        let first = steps.step(request.clone().with_action(Action::Run(lock_id))).await;
         let is_in_doubt = match &first.result {
             Err(error) if error.retryable() => error.outcome() == Outcome::Unknown,
             _ => return first,
         };
         // Without the lock, the step can go to the next owner.
         self.release();
-        if is_in_doubt && !request.op.is_read() {
+        if is_in_doubt && !request.is_read() {
             request.repeat_after_unknown();
         }
-        request.fresh &= request.op.is_read();
+        request.fresh &= request.is_read();
         let second = self.steps.step(request).await;
         if is_in_doubt && second.result.is_err() { first } else { second }
     }
@@ -211,6 +208,5 @@ impl<B: Backend> Drop for Hold<'_, B> {
 
 /// Returns true for a step that would publish the event of another command than the client's.
 fn is_part(op: &Op) -> bool {
-    matches!(op, Op::SetPageRemove { .. } | Op::HashPageRemove { .. })
-        || op.only_removes() && matches!(Decoded::new(op).operation(op), Operation::List(ListOp::RemoveIds { .. }))
+    matches!(op, Op::SetPageRemove { .. } | Op::HashPageRemove { .. } | Op::List(ListOp::RemoveIds { .. }))
 }

@@ -10,15 +10,13 @@ use crate::api::backend::{Backend, Through};
 use crate::data::consistency::Receipt;
 use crate::data::list::ListOp;
 use crate::data::op::{Op, Reply, Request, RequestError, Response};
-use crate::data::operation::Operation;
+use crate::data::operation::{KeyOp, Operation};
 use crate::data::sorted::{Range, Selection, SortedOp};
+use crate::data::step::StepRole;
 use crate::data::stream::{Keep, StreamOp, Trim};
-use crate::data::types::Type;
 use crate::host::member::Member;
 use crate::host::paged_delete;
 use crate::host::reply::HungUp;
-use crate::wire::carriers::op::{Decoded, carried_type, is_group_op};
-use crate::wire::carriers::step_role::StepRole;
 use crate::wire::message::STEP_ROWS;
 
 /// A longer trim does not hold its key, because the producers of a queue would time out.
@@ -38,13 +36,8 @@ enum Removal {
 
 impl Removal {
     fn of(op: &Op) -> Option<Self> {
-        let may_be = match carried_type(op) {
-            None => return matches!(op, Op::Delete).then_some(Self::Key),
-            Some(Type::Stream) => !op.is_read() && !is_group_op(op),
-            Some(_) => op.only_removes(),
-        };
-        let decoded = may_be.then(|| Decoded::new(op))?;
-        Some(match decoded.operation(op) {
+        Some(match op.operation() {
+            Operation::Key(KeyOp::Delete) => Self::Key,
             Operation::List(op @ (ListOp::Trim { .. } | ListOp::Remove { .. })) => Self::List(op.clone()),
             Operation::Sorted(SortedOp::RemoveRange { selection, returns: false }) => {
                 Self::Sorted(selection.range.clone())
@@ -53,7 +46,7 @@ impl Removal {
             Operation::Stream(&StreamOp::Add { id, ref fields, if_exists, trim: Some(trim) })
                 if !trim.is_approximate =>
             {
-                Self::Capped(StreamOp::Add { id, fields: fields.clone(), if_exists, trim: None }.into_op(), trim)
+                Self::Capped(Op::from(StreamOp::Add { id, fields: fields.clone(), if_exists, trim: None }), trim)
             }
             _ => return None,
         })
@@ -81,9 +74,9 @@ pub(in crate::api::resp) fn first_attempt<B: Backend>(backend: &B, request: Requ
 
 /// Like [`first_attempt`], for the operation of a command that may use pages.
 pub(in crate::api::resp) fn failing_early(op: Op) -> Op {
-    match op.only_removes().then(|| Removal::of(&op)).flatten() {
-        Some(Removal::List(ListOp::Remove { count, value })) => ListOp::QuickRemove { count, value }.into_op(),
-        _ => op,
+    match op {
+        Op::List(ListOp::Remove { count, value }) => Op::List(ListOp::QuickRemove { count, value }),
+        op => op,
     }
 }
 
@@ -91,7 +84,7 @@ pub(in crate::api::resp) fn failing_early(op: Op) -> Op {
 pub(in crate::api::resp) fn as_whole<B: Backend>(backend: &B, request: Request) -> Request {
     let mut request = first_attempt(backend, request);
     if holding_node(backend, &request).is_some() {
-        request.op = StepRole::Whole.around(&request.op);
+        request.step_role = Some(StepRole::Whole);
     }
     request
 }
@@ -190,9 +183,9 @@ impl<'a, H: Holder> Steps<'a, H> {
     async fn remove_range(&mut self, range: Range) -> Result<Reply, RequestError> {
         let page = |range| {
             let selection = Selection { limit: Some(STEP), ..Selection::new(range) };
-            SortedOp::RemoveRange { selection, returns: false }.into_op()
+            Op::from(SortedOp::RemoveRange { selection, returns: false })
         };
-        let surplus = self.count(SortedOp::Count { range: range.clone() }.into_op()).await?;
+        let surplus = self.count(SortedOp::Count { range: range.clone() }.into()).await?;
         self.hold_for_trim(surplus).await?;
         let mut done = 0;
         while let Some(rest) = rest_of(&range, done) {
@@ -208,7 +201,7 @@ impl<'a, H: Holder> Steps<'a, H> {
     async fn trim_stream(&mut self, add: Option<Op>, trim: Trim) -> Result<Reply, RequestError> {
         let most = if trim.limit == 0 { u64::MAX } else { trim.limit };
         let surplus = match trim.keep {
-            Keep::MaxLen(kept) => self.count(StreamOp::Length.into_op()).await?.saturating_sub(kept),
+            Keep::MaxLen(kept) => self.count(StreamOp::Length.into()).await?.saturating_sub(kept),
             Keep::MinId(_) => 0,
         };
         self.hold_for_trim(surplus.min(most)).await?;
@@ -226,11 +219,11 @@ impl<'a, H: Holder> Steps<'a, H> {
         let page = if trim.is_approximate { Trim::APPROXIMATE_PAGE } else { STEP };
         while self.removed < most {
             let limit = page.min(most - self.removed);
-            match self.remove(StreamOp::Trim(Trim { limit, ..trim }).into_op()).await? {
+            match self.remove(StreamOp::Trim(Trim { limit, ..trim }).into()).await? {
                 count if count == limit || self.was_repeated => {}
                 count if count == 0 || trim.is_approximate => break,
                 // Large entries also make a page short.
-                _ => match self.remove(StreamOp::Trim(trim).into_op()).await {
+                _ => match self.remove(StreamOp::Trim(trim).into()).await {
                     Err(RequestError::CollectionTooLarge { .. }) => {}
                     rest => return rest.map(drop),
                 },

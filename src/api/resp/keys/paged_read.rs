@@ -13,10 +13,7 @@ use crate::api::resp::limits::budget::{BYTES_MAX, Budget, ENTRIES_MAX};
 use crate::data::consistency::Receipt;
 use crate::data::list::{self, End, ListOp};
 use crate::data::op::{Op, Reply, Request, RequestError, Response};
-use crate::data::operation::Operation;
-use crate::data::types::Type;
-use crate::wire::carriers::op::{Decoded, carried_type, quick_length};
-use crate::wire::message::{Collection, PAGE_PLACES};
+use crate::wire::message::PAGE_PLACES;
 
 /// A set or hash that is read in full is sorted by member or field name if it has at most this many entries; a larger
 /// one stays in hash order. Either order is the same on all nodes.
@@ -32,8 +29,7 @@ pub fn is_whole(op: &Op) -> bool {
 
 /// Returns the indexes of an `LRANGE`.
 fn list_range(op: &Op) -> Option<(i64, i64)> {
-    let decoded = (carried_type(op) == Some(Type::List) && op.is_read()).then(|| Decoded::new(op))?;
-    let Operation::List(&ListOp::Range { start, stop }) = decoded.operation(op) else { return None };
+    let Op::List(ListOp::Range { start, stop }) = *op else { return None };
     Some((start, stop))
 }
 
@@ -50,7 +46,7 @@ pub async fn submit<B: Backend>(backend: &B, request: Request, budget: &Budget) 
         return Box::pin(read_pages(backend, request, budget, true)).await;
     }
     // The result of a write, such as a pop, must reach the client however large it is.
-    let is_read = request.op.is_read();
+    let is_read = request.is_read();
     let response = backend.submit(request, &budget.hung_up).await;
     if is_read && let Ok(reply) = &response.result {
         budget.take_reply(reply);
@@ -90,7 +86,7 @@ async fn read_pages<B: Backend>(backend: &B, request: Request, budget: &Budget, 
     let of_set = matches!(request.op, Op::SetMembers | Op::SetLength);
     let (mut from, mut receipt): (u64, Option<Receipt>) = (0, None);
     if counts {
-        let op = quick_length(if of_set { Collection::Members } else { Collection::Fields });
+        let op = if of_set { Op::SetQuickLength } else { Op::HashQuickLength };
         let mut response = backend.submit(Request { op, ..request.clone() }, &budget.hung_up).await;
         if response.result == Ok(Reply::Value(None)) && !allows_several {
             response.result = Err(RequestError::CollectionTooLarge { entries: PAGE_PLACES.into(), bytes: 0 });
@@ -141,7 +137,7 @@ async fn read_list<B: Backend>(
     budget: &Budget,
     receipt: &mut Receipt,
 ) -> Result<Reply, RequestError> {
-    let read = |op: ListOp| backend.submit(Request { op: op.into_op(), ..request.clone() }, &budget.hung_up);
+    let read = |op: ListOp| backend.submit(Request { op: Op::from(op), ..request.clone() }, &budget.hung_up);
     let malformed = || RequestError::Protocol("expected the length or a page of a list".into());
     let counted = read(ListOp::Length).await;
     *receipt = counted.receipt;

@@ -21,13 +21,13 @@ impl<H: Holder> Steps<'_, H> {
     pub(super) async fn shorten_list(&mut self, op: ListOp) -> Result<Reply, RequestError> {
         match op {
             ListOp::Trim { start, stop } => {
-                let length = self.count(ListOp::Length.into_op()).await?;
+                let length = self.count(ListOp::Length.into()).await?;
                 let kept = Selection::new(Range::Rank(start, stop)).ranks(length);
                 self.hold_for_trim(length - (kept.end - kept.start)).await?;
                 self.trim(start, stop).await.map(|()| Reply::Bool(true))
             }
             ListOp::Remove { count, value } => {
-                let length = self.count(ListOp::Length.into_op()).await? as usize;
+                let length = self.count(ListOp::Length.into()).await? as usize;
                 if length <= HELD_SEARCH_MAX {
                     self.holder.hold(length).await?;
                 }
@@ -46,7 +46,7 @@ impl<H: Holder> Steps<'_, H> {
         skip: u64,
         limit: usize,
     ) -> Result<(Vec<Element>, Option<Bytes>), RequestError> {
-        let page = self.step(ListOp::Page { from, after, skip, limit: limit as u32 }.into_op()).await?;
+        let page = self.step(ListOp::Page { from, after, skip, limit: limit as u32 }.into()).await?;
         list::page_of(&page).ok_or_else(|| RequestError::Protocol("expected a page of a list".into()))
     }
 
@@ -106,7 +106,7 @@ impl<H: Holder> Steps<'_, H> {
                 Some(value) => ListOp::RemoveEqual { ids: these.to_vec(), value: value.clone() },
                 None => ListOp::RemoveIds { ids: these.to_vec() },
             };
-            match self.remove(op.into_op()).await {
+            match self.remove(op.into()).await {
                 Ok(_) => ids = rest,
                 Err(RequestError::CollectionTooLarge { .. }) if these.len() > 1 => batch = H::PAGE.min(these.len() / 2),
                 Err(error) => return Err(error),
@@ -187,9 +187,7 @@ mod tests {
     use crate::data::consistency::Receipt;
     use crate::data::id::OpId;
     use crate::data::op::{Key, Op, Request, Response};
-    use crate::data::operation::Operation;
     use crate::host::paged_delete::StepExecutor;
-    use crate::wire::carriers::op::Decoded;
 
     impl Holder for Busy {
         const PAGE: usize = 3;
@@ -218,8 +216,8 @@ mod tests {
 
     impl StepExecutor for Busy {
         async fn step(&self, Request { op, .. }: Request) -> Response {
-            let (decoded, list) = (Decoded::new(&op), &mut *self.0.lock().unwrap());
-            let Operation::List(op) = decoded.operation(&op) else { panic!("{op:?}") };
+            let list = &mut *self.0.lock().unwrap();
+            let Op::List(op) = &op else { panic!("{op:?}") };
             let (ids, value) = match op {
                 ListOp::Page { from, after, skip, limit } => {
                     let mut pairs: Vec<(Bytes, Bytes)> =
@@ -266,7 +264,7 @@ mod tests {
     impl StepExecutor for Growing {
         async fn step(&self, request: Request) -> Response {
             if self.1.fetch_add(1, Ordering::Relaxed) >= 3 {
-                self.0.step(Request { op: ListOp::RemoveIds { ids: Vec::new() }.into_op(), ..request.clone() }).await;
+                self.0.step(Request { op: Op::from(ListOp::RemoveIds { ids: Vec::new() }), ..request.clone() }).await;
             }
             self.0.step(request).await
         }

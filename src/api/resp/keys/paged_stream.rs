@@ -9,9 +9,6 @@ use crate::data::op::{Op, Reply, Request, RequestError, Response};
 use crate::data::operation::Operation;
 use crate::data::stream::{Span, StreamOp};
 use crate::data::stream_group::{GroupAction, GroupOp, GroupReply};
-use crate::data::types::Type;
-use crate::wire::carriers::op::{Decoded, carried_type, is_group_op};
-use crate::wire::carriers::reply::stream_reply;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(in crate::api::resp) enum Paged {
@@ -20,12 +17,10 @@ pub(in crate::api::resp) enum Paged {
 }
 
 impl Paged {
-    /// Returns the way in which `op` continues, unless one request is always enough. It does not decode an `XADD`.
+    /// Returns the way in which `op` continues, unless one request is always enough.
     pub fn of(op: &Op) -> Option<Self> {
         use GroupAction::{DeleteConsumer, Destroy, Read, Reread};
-        let may_page = carried_type(op) == Some(Type::Stream) && (op.is_read() || is_group_op(op));
-        let decoded = may_page.then(|| Decoded::new(op))?;
-        match decoded.operation(op) {
+        match op.operation() {
             Operation::Stream(&StreamOp::Range(span)) if span.count > 1 => Some(Self::Range(span)),
             // A `Reread` is one request, but one command can make many, so their replies must count against its budget.
             Operation::Group(GroupOp {
@@ -74,7 +69,7 @@ impl<B: Backend> Pages<'_, B> {
     async fn range(&mut self, span: Span) -> Result<Reply, RequestError> {
         let (mut entries, mut rest) = (Vec::new(), Some(span));
         while let Some(span) = rest {
-            let page = self.step(StreamOp::Page(span).into_op()).await?;
+            let page = self.step(StreamOp::Page(span).into()).await?;
             self.budget.take_reply(&page);
             if self.budget.is_spent() {
                 let too_large =
@@ -91,15 +86,15 @@ impl<B: Backend> Pages<'_, B> {
 
     /// Sends the rest of a group's operation until none remains.
     async fn finish(&mut self, mut reply: Reply) -> Result<Reply, RequestError> {
-        let (mut total, removes) = (0, self.request.op.only_removes());
+        let (mut total, removes) = (0, self.request.only_removes());
         loop {
             match GroupReply::of(&reply) {
                 Some(GroupReply::Partial { count, rest }) => {
-                    let result = self.step(rest.into_op()).await;
+                    let result = self.step(Op::Group(rest)).await;
                     reply = result.map_err(|error| if removes { error.in_part() } else { error })?;
                     total += count;
                 }
-                Some(GroupReply::Count(count)) => return Ok(stream_reply(&GroupReply::Count(total + count))),
+                Some(GroupReply::Count(count)) => return Ok(Reply::from(GroupReply::Count(total + count))),
                 Some(GroupReply::Delivered { entries, .. }) => {
                     self.budget.take(0, entries.iter().map(|entry| size_of_val(entry) + entry.value.len()).sum());
                     return Ok(reply);

@@ -10,11 +10,10 @@ use crate::api::resp::limits::memory::{self, Account, ClientMemory, Threshold};
 use crate::api::resp::plan::Scope;
 use crate::api::resp::protocol::frame::Frame;
 use crate::data::op::{Op, Reply, RequestError};
-use crate::data::types::Type;
 use crate::host::access::Caller;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::reply::HungUp;
-use crate::wire::carriers::op::carried_type;
+use crate::wire::codec;
 use crate::wire::message::PAGE_BYTES;
 
 /// Maximum number of entries in one reply.
@@ -122,8 +121,10 @@ impl Budget {
             Reply::Pairs(pairs) | Reply::PairPage { pairs, .. } => {
                 (pairs.len(), pairs.iter().map(|(name, value)| name.len() + value.len()).sum())
             }
-            // This variant also carries the pending entries that the copy of a stream collects.
             Reply::Siblings { values, .. } => (values.len(), values.iter().map(Bytes::len).sum()),
+            Reply::StreamHead(_) | Reply::StreamInfo(_) | Reply::Group(_) | Reply::Verdict(_) => {
+                (1, codec::encoded_len(reply))
+            }
             _ => (0, 0),
         };
         self.take(entries, bytes);
@@ -155,10 +156,8 @@ impl Budget {
             Op::Get => self.value_bytes_max,
             // These are read in pages, and the last entry of a page can exceed the page size.
             Op::SetMembers | Op::HashAll => self.value_bytes_max.saturating_add(PAGE_BYTES),
-            _ if carried_type(op) == Some(Type::Stream) => self.value_bytes_max.saturating_add(8 * PAGE_BYTES),
-            _ if op.is_read() && matches!(carried_type(op), Some(Type::SortedSet | Type::List)) => {
-                self.value_bytes_max.saturating_add(PAGE_BYTES)
-            }
+            Op::Stream(_) | Op::Group(_) => self.value_bytes_max.saturating_add(8 * PAGE_BYTES),
+            Op::Sorted(_) | Op::List(_) if op.is_read() => self.value_bytes_max.saturating_add(PAGE_BYTES),
             _ => 0,
         }
     }

@@ -31,8 +31,8 @@ use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Ta
 
 use crate::api::resp::options::REDIS_VERSION;
 use crate::api::resp::protocol::frame::Frame;
+use crate::data::unit::ScriptId;
 use crate::host::clock::random_u64;
-use crate::wire::unit::ScriptId;
 pub(super) use convert::status;
 use errors::{NO_MEMORY, message, stopped};
 pub(super) use meter::Meter;

@@ -6,8 +6,8 @@ use std::sync::Mutex;
 
 use mlua::{Function, Lua, ffi};
 
+use crate::data::unit::ScriptId;
 use crate::host::locks::lock_anyway as lock;
-use crate::wire::unit::ScriptId;
 
 /// The most idle interpreters of a node, and the most memory and compiled scripts of each.
 const IDLE_MAX: usize = 64;

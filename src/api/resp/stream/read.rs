@@ -56,7 +56,7 @@ pub(crate) struct BlockingRead {
 /// Returns a cheap read that finds out whether a group exists.
 pub(crate) fn probe_group(group: Bytes) -> Op {
     let (from, to) = (StreamId::MIN, StreamId::MIN);
-    GroupOp { group, action: GroupAction::Pending { from, to, count: 1, consumer: None, min_idle_ms: 0 } }.into_op()
+    GroupOp { group, action: GroupAction::Pending { from, to, count: 1, consumer: None, min_idle_ms: 0 } }.into()
 }
 
 /// Returns true if a command is valid, has `BLOCK`, and asks for no pending entries.
@@ -122,20 +122,20 @@ impl StreamRead {
     /// Returns a read that finds no entries, but shows a key of another type or a missing group. Without a group, it
     /// returns the stream's head.
     pub fn probe(&self) -> Op {
-        self.group.as_ref().map_or_else(|| StreamOp::Head.into_op(), |(group, _)| probe_group(group.clone()))
+        self.group.as_ref().map_or_else(|| Op::from(StreamOp::Head), |(group, _)| probe_group(group.clone()))
     }
 
     pub fn op(&self, start: Start) -> Op {
         let count = self.count.unwrap_or(u64::MAX);
         let Some((group, consumer)) = self.group.clone() else {
             let low = if let Start::After(id) = start { id.successor() } else { None };
-            return low.map_or_else(|| self.probe(), |low| StreamOp::Range(Span { low, count, ..Span::ALL }).into_op());
+            return low.map_or_else(|| self.probe(), |low| Op::from(StreamOp::Range(Span { low, count, ..Span::ALL })));
         };
         let action = match start {
             Start::New => GroupAction::Read { consumer, count, no_ack: self.no_ack },
             Start::After(after) => GroupAction::Reread { consumer, after, count },
         };
-        GroupOp { group, action }.into_op()
+        GroupOp { group, action }.into()
     }
 
     /// Decodes the reply to [`Self::op`] or [`Self::probe`]. A consumer's pending entries are listed even if there are none.

@@ -27,16 +27,13 @@ use crate::api::backend::Backend;
 use crate::api::resp::plan::{Plan, RequestOptions, shape};
 use crate::api::resp::protocol::frame::Frame;
 use crate::data::consistency::{Ack, Consistency, Receipt};
-use crate::data::extended::Extended;
 use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{Key, KeyLocation, Op, Reply, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::data::types::Type;
 use crate::host::reply::{self, HungUp};
 use crate::host::stall_detector::Absence;
 use crate::ring::layout::{Layout, Member};
-use crate::wire::codec;
 use crate::wire::status::NodeStatus;
-use crate::wire::unit::Envelope;
 
 const MIB: usize = 1 << 20;
 /// Capacity of the test pipe in each direction.
@@ -120,7 +117,9 @@ impl Node {
             Ok(Reply::Integer(0))
         } else {
             state.op_ids.extend(request.op_id);
-            state.apply(request.key.bytes, request.op)
+            // The mock grants every lock.
+            let runs_op = request.action.is_none_or(|action| action.is_command());
+            if runs_op { state.apply(request.key.bytes, request.op) } else { Ok(Reply::Bool(true)) }
         };
         let unchanged = is_placeholder || result == Ok(Reply::Bool(false));
         let mut acks = vec![ack; 3];
@@ -132,11 +131,6 @@ impl Node {
 
 impl State {
     fn apply(&mut self, key: Bytes, op: Op) -> Result<Reply, RequestError> {
-        if let Some(carrier) = Extended::of(&op).filter(|_| Envelope::is_in(&op)) {
-            let Envelope { action, op } = codec::decode(&carrier.payload[1..], usize::MAX).expect("an envelope");
-            // The mock grants every lock.
-            return if action.is_command() { self.apply(key, op) } else { Ok(Reply::Bool(true)) };
-        }
         self.requests.push(op.clone());
         if let Some(error) = (self.refuses)(&key, &op) {
             return Err(error);

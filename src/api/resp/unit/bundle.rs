@@ -1,4 +1,4 @@
-//! Sends a script, or consecutive commands of a transaction, to the owner of their slot as one request (`wire::bundle`).
+//! Sends a script, or consecutive commands of a transaction, to the owner of their slot as one request (`data::bundle`).
 //!
 //! A bundle of requests never removes or replaces a value after a read, because the driver could not get that read's reply again. A
 //! transaction in one slot that does so travels as a list of commands (`one_step`), whose reply the owner stores.
@@ -21,12 +21,14 @@ use crate::api::resp::pop::Source;
 use crate::api::resp::protocol::outcome::{Answer, ErrorReply};
 use crate::api::resp::pubsub;
 use crate::api::resp::recovery::BundledPops;
+use crate::data::bundle::{self, Bundle, COMMANDS_MAX, Command, Decline, Turn, Verdict};
 use crate::data::choices::Choices;
 use crate::data::consistency::{Level, Receipt};
 use crate::data::id::OpId;
-use crate::data::op::{Key, Op, Outcome, Request, RequestError, Response};
+use crate::data::op::{Key, Op, Outcome, Reply, Request, RequestError, Response};
 use crate::data::rerun::Rerun;
 use crate::data::terms::Terms;
+use crate::data::unit::{Action, LockId};
 use crate::host::clock::mono_us;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime;
@@ -34,9 +36,6 @@ use crate::node::coordinator::unit::lock_set::TIMEOUTS_MAX;
 use crate::node::coordinator::waited_too_long;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::slot::slot;
-use crate::wire::bundle::{self, Bundle, COMMANDS_MAX, Command, Decline, Turn, Verdict};
-use crate::wire::carriers::op::Decoded;
-use crate::wire::unit::{Action, LockId};
 
 /// The most bytes of keys and values in the commands of one bundle.
 pub(super) const COMMANDS_BYTES_MAX: usize = 256 << 10;
@@ -189,7 +188,7 @@ impl Runner {
         requests.iter().enumerate().all(|(index, &(key, op))| {
             let (earlier, later) = (&requests[..index], &requests[index + 1..]);
             let is_repeatable = || {
-                Decoded::new(op).operation(op).rerun() != Rerun::Irreversible
+                op.operation().rerun() != Rerun::Irreversible
                     && later.iter().all(|&(other, op)| op.is_read() || other != key && is_dispensable(other))
             };
             !hides_read(earlier.iter().copied(), (key, op), dispensable)
@@ -214,7 +213,7 @@ impl Runner {
             return (declined, Receipt::default());
         };
         let mut request = action_request(key, Action::Bundle(Box::new(Bundle { turn, work })), terms.options);
-        (request.op_id, request.fresh, request.remember) = ((!request.op.is_read()).then(op_id), true, false);
+        (request.op_id, request.fresh, request.remember) = ((!request.is_read()).then(op_id), true, false);
         let (fallback, hung_up) = (terms.fallback, self.hung_up());
         let (Response { result, receipt }, _) =
             node.submit_terms(request, Terms { fallback, ..Terms::default() }, &hung_up).await;
@@ -222,7 +221,8 @@ impl Runner {
             lock(&self.findings).has_settled = true;
         }
         let verdict = match result {
-            Ok(reply) => Verdict::of(&reply).ok_or_else(|| RequestError::Protocol("a bundle got no verdict".into())),
+            Ok(Reply::Verdict(verdict)) => Ok(*verdict),
+            Ok(_) => Err(RequestError::Protocol("a bundle got no verdict".into())),
             Err(error) if error.outcome() == Outcome::Unknown => Err(error),
             Err(_) => declined,
         };

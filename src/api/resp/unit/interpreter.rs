@@ -24,10 +24,12 @@ use crate::api::resp::scripts::Venue;
 use crate::api::resp::session::{Client, Server};
 use crate::api::resp::task::Task;
 use crate::api::resp::{declined, dispatch, namespace, retry};
+use crate::data::bundle::{BYTES_MAX, COMMANDS_MAX, Decline};
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, KeyLocation, Op, Reply, Response};
 use crate::data::path::key_hash;
 use crate::data::stream_group::GroupReply;
+use crate::data::unit::ScriptId;
 use crate::host::access::Caller;
 use crate::host::clock::mono_us;
 use crate::host::handle::Handle;
@@ -37,12 +39,8 @@ use crate::node::coordinator::unit::bundle::{Destination, Interpreter, Output};
 use crate::node::coordinator::unit::trial::Halt;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::layout::Layout;
-use crate::wire::bundle::{BYTES_MAX, COMMANDS_MAX, Decline};
-use crate::wire::carriers::op::{is_group_op, quick_length};
 use crate::wire::codec;
-use crate::wire::message::Collection;
 use crate::wire::proxy::{Delegation, ScriptCall};
-use crate::wire::unit::ScriptId;
 
 /// The longest time for which a script occupies a real lane. Nearly all reach their limit of instructions much sooner.
 const LANE_US_MAX: u64 = 50_000;
@@ -328,11 +326,11 @@ impl Run<'_> {
         let (is_count, is_whole) =
             (matches!(op, Op::SetLength | Op::HashLength), matches!(op, Op::SetMembers | Op::HashAll));
         let op = match op {
-            Op::SetLength => quick_length(Collection::Members),
-            Op::HashLength => quick_length(Collection::Fields),
+            Op::SetLength => Op::SetQuickLength,
+            Op::HashLength => Op::HashQuickLength,
             op => long_removal::failing_early(op),
         };
-        let (is_addition, is_destructive, is_of_group) = (!op.only_removes(), destroys(&op), is_group_op(&op));
+        let (is_addition, is_destructive) = (!op.only_removes(), destroys(&op));
         let destination = if op.only_removes() { removals } else { Destination::Reply };
         let Response { result, receipt } = self.requests.request(key, op, destination)?;
         if is_write && result.is_ok() && !receipt.unchanged {
@@ -348,7 +346,7 @@ impl Run<'_> {
             _ if is_write && !self.result.messages.is_empty() => None,
             // The collection must be counted in pages.
             Ok(Reply::Value(None)) if is_count => None,
-            Ok(reply) if is_of_group && matches!(GroupReply::of(&reply), Some(GroupReply::Partial { .. })) => None,
+            Ok(Reply::Group(reply)) if matches!(*reply, GroupReply::Partial { .. }) => None,
             Ok(reply) if is_whole => Some(Ok(paged_read::sorted(reply))),
             result => Some(result),
         }

@@ -18,6 +18,7 @@ use crate::api::resp::plan::RequestOptions;
 use crate::data::choices::Choices;
 use crate::data::collect::CollectTree;
 use crate::data::op::{Key, Reply, Request, RequestError, Response};
+use crate::data::unit::{Action, LockId};
 use crate::host::clock::mono_us;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::reply::HungUp;
@@ -25,7 +26,6 @@ use crate::host::runtime;
 use crate::node::coordinator::LOCK_TIMEOUT_US;
 use crate::node::coordinator::unit::lock_set::{LockSet, TIMEOUTS_MAX};
 use crate::ring::slot::slot;
-use crate::wire::unit::{Action, LockId};
 
 const RENEW_INTERVAL: Duration = Duration::from_micros(LOCK_TIMEOUT_US / 4);
 /// The most requests for locks or watched keys that one unit sends at once.

@@ -19,9 +19,9 @@ use crate::api::resp::protocol::frame::{Frame, Version};
 use crate::api::resp::protocol::outcome::{Answer, Applied, ErrorReply};
 use crate::api::resp::scripts::share_script;
 use crate::api::resp::session::{Server, Session};
+use crate::data::bundle::COMMANDS_MAX;
 use crate::data::op::RequestError;
-use crate::wire::bundle::COMMANDS_MAX;
-use crate::wire::unit::ScriptId;
+use crate::data::unit::ScriptId;
 
 /// The commands of a transaction as its client has queued them.
 pub(super) struct Queued {

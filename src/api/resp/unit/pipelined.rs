@@ -12,10 +12,10 @@ use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::limits::budget::Budget;
 use crate::api::resp::plan::RequestOptions;
 use crate::api::resp::session::{Client, Server};
+use crate::data::bundle::{Command, Turn, Verdict, Work};
 use crate::data::choices::Choices;
 use crate::data::op::{Key, Op, Response};
 use crate::host::clock::mono_us;
-use crate::wire::bundle::{Command, Turn, Verdict, Work};
 
 /// A bundle takes up to three round trips, which a few single writes do not exceed by much.
 const WRITES_MIN: usize = 8;

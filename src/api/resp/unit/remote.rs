@@ -22,13 +22,13 @@ use crate::api::resp::protocol::outcome::{Answer, Applied, ErrorReply};
 use crate::api::resp::recovery::BundledPops;
 use crate::api::resp::scripts::Venue;
 use crate::api::resp::{lua, pubsub};
+use crate::data::bundle::{Decline, Turn, Verdict, Work};
 use crate::data::consistency::{Consistency, Level, Receipt};
 use crate::data::id::OpId;
 use crate::data::op::{Key, Op, Reply, Request, RequestError, Response};
 use crate::data::terms::Terms;
 use crate::host::clock::mono_us;
 use crate::node::script_pops::verdict_key;
-use crate::wire::bundle::{Decline, Turn, Verdict, Work};
 use crate::wire::codec;
 use crate::wire::proxy::ScriptCall;
 

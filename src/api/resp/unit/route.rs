@@ -25,7 +25,6 @@ use crate::host::runtime;
 use crate::host::stall_detector::Absence;
 use crate::ring::layout::Layout;
 use crate::wire::status::NodeStatus;
-use crate::wire::unit::Envelope;
 
 /// The longest time for each of two attempts of a write. The owners' logs keep its operation ID for longer than both.
 const RETRY_WITHIN_US: u64 = 4_000_000;
@@ -72,7 +71,7 @@ impl Routed {
             Err(error) => return refused(error),
         };
         if let Some(action) = action {
-            request.op = Envelope { action, op: request.op }.into_op();
+            request = request.with_action(action);
         }
         self.sender.send(request, hung_up).await.0
     }
@@ -97,7 +96,7 @@ impl Routed {
         let timeout_us = request.timeout_us.min(RETRY_WITHIN_US);
         let mut again = Request { fresh: false, timeout_us, ..request };
         // A read is in doubt if it has shared a bundle with writes.
-        let is_read = again.op.is_read();
+        let is_read = again.is_read();
         if is_in_doubt && !is_read {
             again.repeat_after_unknown();
         }
@@ -117,7 +116,7 @@ impl Routed {
     /// Returns the source of a pop whose outcome the node must recover. A client that has chosen the operation ID repeats
     /// its pop itself, and the pops of a serial unit take effect only with its commit.
     fn recoverable(&self, request: &Request) -> Option<Source> {
-        let is_ours = !request.remember && !matches!(self.route, Route::Serial(_));
+        let is_ours = !request.remember && request.action.is_none() && !matches!(self.route, Route::Serial(_));
         Source::of(&request.op).filter(|_| is_ours)
     }
 

@@ -29,11 +29,11 @@ use crate::api::resp::task::Task;
 use crate::api::resp::{namespace, pubsub};
 use crate::data::id::Namespace;
 use crate::data::op::Key;
+use crate::data::unit::ScriptId;
 use crate::host::runtime;
 use crate::node::injected_bugs::InjectedBug;
 use crate::wire::proxy::ScriptCall;
 use crate::wire::relay::Publication;
-use crate::wire::unit::ScriptId;
 
 /// The commands without a key that a script may call.
 const KEYLESS: [&str; 6] = ["time", "ping", "echo", "publish", "scan", "keys"];

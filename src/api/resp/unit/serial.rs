@@ -123,7 +123,7 @@ impl SerialRoute {
 
     /// Runs one request in the unit.
     pub async fn run(&self, request: Request, guarantees: &Guarantees) -> Response {
-        if !request.op.is_read() {
+        if !request.is_read() {
             self.note_write(&request, guarantees.own);
         }
         if let Some(cause) = self.failure.get() {

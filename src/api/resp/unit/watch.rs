@@ -22,11 +22,11 @@ use crate::data::consistency::{Consistency, Level};
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Op, Reply, RequestError, Response};
 use crate::data::terms::{TermsError, Watch};
+use crate::data::unit::Action;
 use crate::host::clock::mono_us;
 use crate::host::runtime;
 use crate::node::coordinator::unit::watch::baseline;
 use crate::node::injected_bugs::InjectedBug;
-use crate::wire::unit::Action;
 
 /// Once a majority of the owners has replied, each other owner gets this long if its reply matters.
 const STRAGGLER_WAIT: Duration = Duration::from_millis(250);

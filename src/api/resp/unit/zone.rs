@@ -11,9 +11,9 @@ use super::step::{ReadyCommand, Work};
 use crate::api::backend::Backend;
 use crate::api::resp::plan::RequestOptions;
 use crate::api::resp::protocol::outcome::ErrorReply;
+use crate::data::bundle::{self, Turn, Verdict};
 use crate::data::op::Key;
 use crate::host::clock::mono_us;
-use crate::wire::bundle::{self, Turn, Verdict};
 
 impl Runner {
     /// Returns true if the first owner of `key` that is up is in another zone.

@@ -4,7 +4,6 @@
 //! this owner lacks. Any other read starts again as an ordinary request,
 //! which compares rows, repairs them and brings in fallback nodes.
 
-use std::mem::discriminant;
 use std::sync::Arc;
 
 use super::Confirmer;
@@ -22,13 +21,11 @@ use crate::node::coordinator::{Origin, missing, owners};
 use crate::node::event::shares_receipt;
 use crate::node::io::RequestTicket;
 use crate::storage::StoreError;
-use crate::wire::carriers::op::Decoded;
 
 /// A read that waits in a round.
 pub(super) struct LightRead {
     pub origin: Origin,
     pub request: Request,
-    decoded: Decoded,
     pub partition: Partition,
     quorum: Quorum,
     pub started_us: u64,
@@ -51,15 +48,15 @@ impl Confirmer {
         &mut self,
         cx: &mut RequestContext,
         (origin, partition): (Origin, Partition),
-        (request, decoded): (Request, Decoded),
+        request: Request,
         remaining_us: u64,
-    ) -> Result<Option<(Request, Decoded)>, StoreError> {
+    ) -> Result<Option<Request>, StoreError> {
         let (started_us, patience_us) = (cx.now.mono_us, remaining_us / TIME_PARTS);
         let entry = match origin {
             Origin::Door { .. } => cx.options.me,
             Origin::Peer { node, .. } => node,
             // A scan reads only the keys on which the owners disagree.
-            _ => return Ok(Some((request, decoded))),
+            _ => return Ok(Some(request)),
         };
         let quorum = Quorum::read(&request.consistency, owners(cx.view, partition), cx.view.zone_of(entry));
         let may_join = quorum.needed() > 1
@@ -70,15 +67,15 @@ impl Confirmer {
         if may_join {
             let peers = self.round_peers(cx, partition, &quorum, patience_us);
             if let Some(peers) = fewest(cx, &peers, |acks| quorum.met(acks))
-                && !self.must_show_size(cx, partition, &request, &decoded)?
+                && !self.must_show_size(cx, partition, &request)?
             {
-                let read = LightRead { origin, request, decoded, partition, quorum, started_us };
+                let read = LightRead { origin, request, partition, quorum, started_us };
                 self.join_round(cx, partition, peers, patience_us).reads.push_back(read);
                 self.rounds.reads += 1;
                 return Ok(None);
             }
         }
-        Ok(Some((request, decoded)))
+        Ok(Some(request))
     }
 
     /// Returns true for the second waiting read of a key, and for each later one of another kind, unless its reply is certainly
@@ -88,17 +85,16 @@ impl Confirmer {
         &mut self,
         cx: &mut RequestContext,
         partition: Partition,
-        Request { key, op, .. }: &Request,
-        decoded: &Decoded,
+        request @ Request { key, op, .. }: &Request,
     ) -> Result<bool, StoreError> {
-        let (kind, mut is_due) = (discriminant(op), false);
+        let (kind, mut is_due) = (request.size_class(), false);
         let checked = self.rounds.arrivals.entry(key_hash(key));
         checked.and_modify(|checked| is_due = checked.replace(kind) != Some(kind)).or_default();
         if !is_due || cx.replica.plain_text(cx.overlay, key).is_some() {
             return Ok(false);
         }
         let as_of = cx.as_of(partition)?;
-        Ok(cx.replica.answer_directly(cx.overlay, key, decoded.operation(op), as_of)?.is_none())
+        Ok(cx.replica.answer_directly(cx.overlay, key, op.operation(), as_of)?.is_none())
     }
 
     /// Looks at the round's oldest read, and answers it or moves it to the end. Returns it if it must start again as an ordinary
@@ -124,7 +120,7 @@ impl Confirmer {
             cx.stats.add("reads_confirmed_by_context_total", 1);
             // After a later write, the receipt may have to report that the confirming owners lack it.
             if subject.is_unchanged(cx.replica) && is_free(&read.request.key) {
-                let (operation, as_of) = (read.decoded.operation(&read.request.op), cx.as_of(partition)?);
+                let (operation, as_of) = (read.request.op.operation(), cx.as_of(partition)?);
                 if let Some(reply) = cx.replica.answer_directly(cx.overlay, &read.request.key, operation, as_of)? {
                     answer_lightly(cx, &read, &standing.acks, reply, last);
                     return Ok(None);

@@ -7,7 +7,6 @@
 //! `confirmation` decide what the answers mean for their requests.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::mem::Discriminant;
 use std::sync::Arc;
 
 use smallvec::SmallVec;
@@ -18,7 +17,7 @@ use crate::data::clock::Now;
 use crate::data::consistency::{Ack, Receipt};
 use crate::data::context::Context;
 use crate::data::id::{NodeId, OpId, Partition};
-use crate::data::op::{Key, Op, RequestError, Response};
+use crate::data::op::{Key, RequestError, Response, SizeClass};
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::node_set::NodeMap;
 use crate::node::coordinator::quorum::Quorum;
@@ -246,7 +245,7 @@ pub(in crate::node::coordinator) struct Rounds {
     /// The number of light reads in all rounds.
     pub(super) reads: usize,
     /// The hashes of the keys of waiting reads, each with the kind of read whose size was last checked.
-    pub(super) arrivals: BTreeMap<u64, Option<Discriminant<Op>>>,
+    pub(super) arrivals: BTreeMap<u64, Option<SizeClass>>,
     /// The pulls that rounds have asked for, and that the shard has yet to start.
     pulls: Vec<(Partition, NodeId)>,
     lanes: PeerLanes,

@@ -184,7 +184,7 @@ impl Forwarder {
             }
         };
         let (way, patience_us) = (Way { peer: to, hop, partition: running.partition }, cx.peers.patience_us(to));
-        let sending_us = (running.request.op.payload_bytes() as u64 >> 20) * MEBIBYTE_US;
+        let sending_us = (running.request.payload_bytes() as u64 >> 20) * MEBIBYTE_US;
         let least_us = (patience_us << lapses) + sending_us.min(running.remaining_us(cx) / 3);
         let lease_us = self.lease_end_us(cx, running, to, now_us + least_us);
         let times = self.clocks.translate(to, now_us).zip(self.clocks.translate(to, lease_us));
@@ -475,7 +475,7 @@ pub(in crate::node::coordinator) fn attempt_us(cx: &RequestContext, peer: NodeId
 
 /// Returns the time at which a request that is sent now counts as lost, although its owner answers probes.
 fn lost_us(cx: &RequestContext, running: &InFlightRequest, to: NodeId) -> u64 {
-    let sending_us = running.request.op.payload_bytes() as u64 * TRANSFERS / SLOWEST_BYTES_PER_US;
+    let sending_us = running.request.payload_bytes() as u64 * TRANSFERS / SLOWEST_BYTES_PER_US;
     let left_us = running.remaining_us(cx);
     cx.now.mono_us + attempt_us(cx, to, left_us).max(sending_us.min(left_us / 4 * 3))
 }

@@ -129,7 +129,7 @@ impl Forwarder {
             .is_some_and(|at_us| started.known.contains(&id) || !(started.complete_from_us..=now_us).contains(&at_us));
         if may_have_run {
             return Arrival::Known(self.answer_copy(cx, way, ticket));
-        } else if cx.lacks_room && request.op.asks_for_room() {
+        } else if cx.lacks_room && request.asks_for_room() {
             let result = Err(Busy::DiskFull.at(cx.view.name_of(cx.options.me)));
             push_answer(cx.out, origin, way.partition, Response { result, receipt: Default::default() });
             return Arrival::Known(Next::Done);

@@ -3,11 +3,13 @@
 use super::Forwarder;
 use super::inquiry::{Inquiry, pass_inquiry};
 use super::route::is_outsider;
+use crate::data::bundle::{Decline, Turn};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::failure::{Invalid, Overload};
 use crate::data::id::NodeId;
 use crate::data::op::{Outcome, Request, RequestError, Response};
 use crate::data::terms::Proof;
+use crate::data::unit::{Action, LockId};
 use crate::node::coordinator::confirm::bounds::holders;
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::errors::in_doubt;
@@ -20,10 +22,8 @@ use crate::node::coordinator::retry::attempts::Earlier;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Traffic;
 use crate::storage::StoreError;
-use crate::wire::bundle::{Decline, Turn};
 use crate::wire::forward::Extra;
 use crate::wire::message::{Body, PeerMessage, Ticket};
-use crate::wire::unit::{Action, LockId};
 
 impl InFlightRequest {
     /// Records that `owner` may have run the request.

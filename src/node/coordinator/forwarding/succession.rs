@@ -12,9 +12,11 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::Forwarder;
 use super::lease::stated_place;
 use super::route::{Affinity, UNRESPONSIVE_US};
+use crate::data::bundle::{Decline, Turn};
 use crate::data::failure::Overload;
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, Reply};
+use crate::data::unit::Action;
 use crate::node::coordinator::Origin;
 use crate::node::coordinator::confirm::confirmation::Confirmation;
 use crate::node::coordinator::context::RequestContext;
@@ -26,8 +28,6 @@ use crate::node::coordinator::write::light_write::promote_light_writes;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::view::View;
 use crate::storage::StoreError;
-use crate::wire::bundle::{Decline, Turn};
-use crate::wire::unit::Action;
 
 /// The interval of a predecessor's reports, and of the checks of a command that waits.
 pub(in crate::node::coordinator) const POLL_MS: u64 = 5;

@@ -8,9 +8,11 @@
 //! reachable owner never does, so units that only read or remove stay isolated even if all disks are full.
 
 use super::Forwarder;
+use crate::data::bundle::{Bundle, Verdict};
 use crate::data::failure::Overload;
 use crate::data::id::NodeId;
 use crate::data::op::{Reply, RequestError};
+use crate::data::unit::Action;
 use crate::node::coordinator::Origin;
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::next::{Next, Step};
@@ -19,8 +21,6 @@ use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::node::coordinator::stand_ins::check_reachable;
 use crate::node::coordinator::unit::bundle::HEARD_US;
 use crate::node::coordinator::unit::lock::waited_too_long;
-use crate::wire::bundle::{Bundle, Verdict};
-use crate::wire::unit::Action;
 
 /// A request that waits for a locked key at an owner is not forwarded again if it has less time than this left.
 const FORWARD_AGAIN_US_MIN: u64 = 10_000;

@@ -8,6 +8,7 @@ use crate::data::context::Context;
 use crate::data::failure::Overload;
 use crate::data::id::Partition;
 use crate::data::op::{Request, RequestError, Response};
+use crate::data::unit::Action;
 use crate::node::coordinator::confirm::bounds::Bounded;
 use crate::node::coordinator::confirm::confirmation::Confirmation;
 use crate::node::coordinator::confirm::light_read::AfterRound;
@@ -31,9 +32,7 @@ use crate::node::coordinator::write::light_write::write_lightly;
 use crate::node::coordinator::{Origin, write_quorum};
 use crate::node::io::ShardOptions;
 use crate::node::types::needs::{Handling, Needs};
-use crate::wire::carriers::op::Decoded;
 use crate::wire::levels::Bounds;
-use crate::wire::unit::Action;
 
 /// A request whose operation ID is older than this is treated as a retry, even if it is marked as never sent before: it
 /// may have waited in a queue or on a stalled node while another coordinator ran it. The value is shorter than any
@@ -54,13 +53,13 @@ pub(crate) enum Attachment {
 }
 
 impl InFlightRequest {
-    /// Returns a first attempt without bounds. `needs` is that of the decoded operation.
+    /// Returns a first attempt without bounds. `needs` is that of the request's operation.
     #[inline]
     pub(in crate::node::coordinator) fn new(
         cx: &RequestContext,
         (origin, partition, started_us): (Origin, Partition, u64),
         request: Request,
-        (decoded, action): (Decoded, Option<Box<Action>>),
+        action: Option<Box<Action>>,
         mut needs: Needs,
     ) -> Box<Self> {
         if let Some(Action::Bundle(bundle)) = action.as_deref() {
@@ -108,7 +107,6 @@ impl InFlightRequest {
             lower_level: LowerLevel::None,
             stage: Stage::Starting,
             request,
-            decoded,
             needs,
         })
     }
@@ -142,10 +140,8 @@ impl Lifecycle {
             Attachment::AfterRound(after) => (after.started_us, after.epoch),
             _ => (cx.now.mono_us, cx.view.epoch()),
         };
-        let ((mut decoded, action), invalid) = match Decoded::open(&request.op) {
-            Ok(opened) => (opened, None),
-            Err(error) => (Default::default(), Some(error)),
-        };
+        // The coordinator changes its copy of the action, and forwards the request with the original.
+        let action = request.action.as_deref().cloned().map(Box::new);
         let lease = self.forwarder.first_lease(cx, origin, partition);
         let minority = if lease.is_from_client(origin) { responsive_minority(cx, partition) } else { None };
         let remaining_us = match origin {
@@ -156,13 +152,12 @@ impl Lifecycle {
             }
             _ => None,
         };
-        let needs = decoded.operation(&request.op).needs();
-        let admission = self.check_admission(cx, &request, &decoded);
+        let needs = request.op.operation().needs();
+        let admission = self.check_admission(cx, &request);
         let is_plain = matches!(attachment, Attachment::None)
             && action.is_none()
             && undecided.is_none()
             && minority.is_none()
-            && invalid.is_none()
             && admission.is_ok()
             && cx.view.absent_holders(partition).next().is_none()
             && self.units.is_free(&request.key);
@@ -171,10 +166,10 @@ impl Lifecycle {
             && cx.view.coordinators(partition).next() != Some(cx.options.me);
         if needs.is_read() && !needs.seeks_confirmation() && !may_forward && is_plain {
             let left_us = request.timeout_us.min(cx.options.settle_us).min(remaining_us.unwrap_or(u64::MAX));
-            let Some(read) = self.confirmer.read_lightly(cx, (origin, partition), (request, decoded), left_us)? else {
+            let Some(read) = self.confirmer.read_lightly(cx, (origin, partition), request, left_us)? else {
                 return Ok(Next::Done);
             };
-            (request, decoded) = read;
+            request = read;
         }
         let (bounds, fallback, confirmation) = match attachment {
             Attachment::None => (None, None, Confirmation::Unasked),
@@ -207,14 +202,11 @@ impl Lifecycle {
             request = write;
         }
         let bounded = bounds.map(|bounds| Bounded::new(bounds, undecided));
-        let mut running = InFlightRequest::new(cx, (origin, partition, started_us), request, (decoded, action), needs);
+        let mut running = InFlightRequest::new(cx, (origin, partition, started_us), request, action, needs);
         running.epoch = epoch;
         (running.abandoned_us, running.lease) = (abandoned_us, lease);
         (running.earlier, running.confirmation) = (earlier, confirmation);
         (running.bounded, running.undecided) = (bounded, undecided);
-        if let Some(error) = invalid {
-            return Ok(Next::Finish(running, Err(error)));
-        }
         // Only the node that received the request from the client counts it.
         if matches!(origin, Origin::Door { .. }) && running.is_command() {
             cx.stats.add(if needs.is_read() { "reads_total" } else { "writes_total" }, 1);
@@ -253,12 +245,7 @@ impl Lifecycle {
         Ok(Next::Begin(pass!(self.confirmer.pass_zone_vouchers(cx, running))))
     }
 
-    pub(super) fn check_admission(
-        &self,
-        cx: &RequestContext,
-        request: &Request,
-        decoded: &Decoded,
-    ) -> Result<(), RequestError> {
+    pub(super) fn check_admission(&self, cx: &RequestContext, request: &Request) -> Result<(), RequestError> {
         let options = cx.options;
         // A peer can forward a request to an emptied node, which would count the replicas of a guessed layout.
         if !cx.view.takes_requests(options.me) || !cx.view.is_founded() {
@@ -268,8 +255,8 @@ impl Lifecycle {
         if size > options.key_size_max {
             return Err(RequestError::KeyTooLarge { size, limit: options.key_size_max });
         }
-        decoded.check()?;
-        decoded.operation(&request.op).check(options)?;
+        request.check_form()?;
+        request.op.operation().check(options)?;
         request.consistency.check_zones(cx.view.zone_names().len()).map_err(RequestError::BadConsistency)?;
         request.consistency.check(cx.view.layout.replicas).map_err(RequestError::BadConsistency)?;
         check_op_id(options, request, cx.now.wall_ms)?;

@@ -367,7 +367,7 @@ impl Runner for Lifecycle {
         cx: &mut RequestContext,
         command: Box<InFlightRequest>,
     ) -> Result<Option<Done>, StoreError> {
-        match self.check_admission(cx, &command.request, &command.decoded) {
+        match self.check_admission(cx, &command.request) {
             Ok(()) => self.run(cx, Next::Begin(command)),
             Err(error) => self.run(cx, Next::Finish(command, Err(error))),
         }

@@ -152,7 +152,7 @@ pub(in crate::node::coordinator) fn start_reading(
         (_, Some(wider)) => wider,
         _ => super::ranges::scope(
             cx,
-            running.decoded.operation(&request.op),
+            request.op.operation(),
             &request.key,
             &mut running.paging,
             owner.then_some(if running.confirmed.is_some() { Phases::Local } else { Phases::Remote }),

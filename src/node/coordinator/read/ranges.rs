@@ -8,6 +8,7 @@ use crate::data::id::Incarnation;
 use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::operation::Operation;
+use crate::data::step::StepRole;
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::errors::too_many_entries;
 use crate::node::coordinator::next::{Next, Step};
@@ -17,7 +18,6 @@ use crate::node::coordinator::unit::lock::Part;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::types::walk::{Progress, WalkLimits};
 use crate::storage::StoreError;
-use crate::wire::carriers::step_role::StepRole;
 use crate::wire::message::{PAGE_BYTES, STEP_ROWS, Scope};
 
 /// The limit for a confirmed copy, on which a second phase is cheap.
@@ -42,7 +42,7 @@ impl InFlightRequest {
     ///
     /// A repeated write has no budget. Its first attempt may still run, and would not recognize the steps as its retry.
     pub(super) fn removal_budget(&self, cx: &RequestContext) -> Option<usize> {
-        let may_split = self.decoded.step_role() == Some(StepRole::Whole) && self.request.fresh
+        let may_split = self.request.step_role == Some(StepRole::Whole) && self.request.fresh
             || self.unit.part == Part::Tried && !self.needs.is_read();
         let applies = may_split
             && cx.replica.incarnation != Incarnation::SERIAL
@@ -51,7 +51,7 @@ impl InFlightRequest {
     }
 
     pub(in crate::node::coordinator) fn is_repeated_removal(&self) -> bool {
-        self.decoded.step_role() == Some(StepRole::Whole) && !self.request.fresh
+        self.request.step_role == Some(StepRole::Whole) && !self.request.fresh
     }
 }
 

@@ -1,4 +1,4 @@
-//! Takes a bundle (`wire::bundle`) from its arrival to its verdict.
+//! Takes a bundle (`data::bundle`) from its arrival to its verdict.
 //!
 //! The owner confirms its copy, waits for the keys, and runs all commands in one event (`trial`). The next unit may then use the keys,
 //! while the writes replicate in one message for each node (`wire::together`). The verdict follows when each write has met its level or failed.
@@ -13,9 +13,11 @@ use super::Units;
 use super::lock::{Part, REPORT_AFTER_US};
 use super::overdue::Overdue;
 use super::trial::{Done, Halt, Ran};
+use crate::data::bundle::{Bundle, Decline, Turn, Verdict};
 use crate::data::clock::Hlc;
 use crate::data::id::{Dot, Partition};
 use crate::data::op::{Key, Op, Reply, RequestError, Response};
+use crate::data::unit::{Action, LockId};
 use crate::node::coordinator::confirm::confirmation::Confirmation;
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::forwarding::succession::POLL_MS;
@@ -29,10 +31,8 @@ use crate::node::replies::{expiring_string, until_ms};
 use crate::node::script_pops::{ScriptPop, verdict_key};
 use crate::node::shortcuts::Shortcut;
 use crate::storage::StoreError;
-use crate::wire::bundle::{Bundle, Decline, Turn, Verdict};
 use crate::wire::codec;
 use crate::wire::message::Ticket;
-use crate::wire::unit::{Action, LockId};
 
 /// A pop, or a script without a fallback level, needs no probe if its owner has replied within this time plus a round trip.
 pub(in crate::node::coordinator) const HEARD_US: u64 = 20_000;
@@ -254,14 +254,13 @@ impl Units {
             settling.running.receipt = response.receipt;
         }
         if let Err(error) = response.result
-            && let Some(mut verdict) = Verdict::of(&settling.reply)
+            && let Reply::Verdict(verdict) = &mut settling.reply
         {
-            match &mut verdict {
+            match &mut **verdict {
                 Verdict::Results(results) => results[index] = Err(error.in_part()),
                 Verdict::Script { failure, .. } => *failure = Some(error.in_part()),
                 Verdict::Declined(_) => {}
             }
-            settling.reply = verdict.to_reply();
             self.bundles.overdue.note_failure(settling.running.partition, settling.last);
         }
         settling.open -= 1;

@@ -15,10 +15,12 @@ use std::ops::ControlFlow::{Break, Continue};
 
 use super::stamps::StampQueue;
 use super::{Units, watch};
+use crate::data::bundle::{Decline, Turn};
 use crate::data::failure::Overload;
 use crate::data::id::{Dot, Partition};
 use crate::data::object::Object;
 use crate::data::op::{Key, Reply, RequestError};
+use crate::data::unit::{Action, Claim, LockId};
 use crate::node::coordinator::Origin;
 use crate::node::coordinator::confirm::confirmation::Confirmation;
 use crate::node::coordinator::context::RequestContext;
@@ -28,9 +30,7 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::garbage::Omit;
 use crate::node::script_cache::{SCRIPT_BYTES_MAX, ScriptCache};
 use crate::storage::StoreError;
-use crate::wire::bundle::{Decline, Turn};
 use crate::wire::message::{Scope, Ticket};
-use crate::wire::unit::{Action, Claim, LockId};
 
 /// A transaction or script that sends nothing for this long loses its key's lock to a waiting request. The time is
 /// shorter than the default request timeout, so that the waiting request still succeeds.

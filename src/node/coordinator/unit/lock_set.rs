@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::lock::{REPORT_AFTER_US, waited_too_long};
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Reply, RequestError};
+use crate::data::unit::{Action, Claim, LockId};
 use crate::node::injected_bugs::InjectedBug;
-use crate::wire::unit::{Action, Claim, LockId};
 
 /// The most keys whose locks one unit takes. Each needs four renewals per second.
 const LOCKS_MAX: usize = 1_024;

@@ -9,9 +9,11 @@ use smallvec::SmallVec;
 use super::Units;
 use super::bundle::Destination;
 use super::lock::Part;
+use crate::data::bundle::{BYTES_MAX, COMMANDS_MAX, Command, Decline, Turn, Verdict, Work, is_unbounded_read};
 use crate::data::consistency::Receipt;
 use crate::data::id::{Dot, OpId};
 use crate::data::op::{Key, Op, Reply, Request, RequestError, Response};
+use crate::data::unit::{Action, LockId};
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::request::InFlightRequest;
 use crate::node::coordinator::write::build::StoredWrite;
@@ -19,10 +21,8 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::savepoint::Savepoint;
 use crate::ring::slot::slot;
 use crate::storage::StoreError;
-use crate::wire::bundle::{BYTES_MAX, COMMANDS_MAX, Command, Decline, Turn, Verdict, Work, is_unbounded_read};
-use crate::wire::carriers::op::{Decoded, carried_type};
+use crate::wire::codec;
 use crate::wire::message::PAGE_PLACES;
-use crate::wire::unit::{Action, LockId};
 
 /// One command reads and writes a string at most this often.
 const STRING_ACCESSES: usize = 3;
@@ -127,7 +127,10 @@ pub(in crate::node::coordinator) fn try_bundle(
         kept: None,
     };
     let reply_max = BYTES_MAX.min(cx.options.message_bytes_max / 2);
-    let reply = trial.run(cx, &bundle.work).and_then(|verdict| verdict.to_reply_within(reply_max).ok_or(UNFIT));
+    let fits = |verdict: &Verdict| codec::encoded_len(verdict) <= reply_max;
+    let reply = trial
+        .run(cx, &bundle.work)
+        .and_then(|verdict| if fits(&verdict) { Ok(Reply::from(verdict)) } else { Err(UNFIT) });
     let Trial { savepoint, commands, reads, keys, receipt, writes, kept, .. } = trial;
     debug_assert_eq!(sends, cx.out.sends.len(), "a trial must send no message");
     match reply {
@@ -229,7 +232,7 @@ impl Trial<'_> {
     ) -> Result<Response, Stop> {
         let (bundle, index) = (self.bundle, self.commands);
         // The owners store the reply to a pop, so that the driver can put its elements back. The pop in a move has a copy instead.
-        let remember = destination == Destination::Reply && is_pop(&op);
+        let remember = destination == Destination::Reply && op.operation().is_pop();
         if index >= COMMANDS_MAX
             || !self.is_in_slot(&key)
             || cx.view.is_serial(&key)
@@ -260,7 +263,7 @@ impl Trial<'_> {
             }
             self.keys.push(key.clone());
         }
-        self.string_bytes += if sets_string(&op) { op.payload_bytes() } else { 0 };
+        self.string_bytes += if op.operation().needs().replaces() { op.payload_bytes() } else { 0 };
         let Request { consistency, timeout_us, .. } = bundle.request;
         let request = Request { consistency, timeout_us, op_id, fresh: true, remember, ..Request::new(key, op) };
         let response = match self.start(cx, request).map_err(Stop::Failed)?.ok_or(NOT_NOW)? {
@@ -279,9 +282,9 @@ impl Trial<'_> {
     fn start(&mut self, cx: &mut RequestContext, request: Request) -> Result<Option<Done>, StoreError> {
         let bundle = self.bundle;
         let action = Box::new(Action::Run(LockId { unit: 0, node: cx.options.me }));
-        let (decoded, arrival) = (Decoded::new(&request.op), (bundle.origin, bundle.partition, cx.now.mono_us));
-        let needs = decoded.operation(&request.op).needs();
-        let mut running = InFlightRequest::new(cx, arrival, request, (decoded, Some(action)), needs);
+        let arrival = (bundle.origin, bundle.partition, cx.now.mono_us);
+        let needs = request.op.operation().needs();
+        let mut running = InFlightRequest::new(cx, arrival, request, Some(action), needs);
         (running.deadline_us, running.abandoned_us) = (bundle.deadline_us, bundle.abandoned_us);
         running.lease = bundle.lease;
         // A bundle that has already settled for its fallback level has that level in its request.
@@ -326,12 +329,4 @@ impl StoredWrite {
     pub(super) fn has_popped(&self) -> bool {
         self.running.request.remember && self.has_effect()
     }
-}
-
-fn sets_string(op: &Op) -> bool {
-    carried_type(op).is_none() && Decoded::new(op).operation(op).needs().replaces()
-}
-
-fn is_pop(op: &Op) -> bool {
-    op.only_removes() && Decoded::new(op).operation(op).is_pop()
 }

@@ -17,7 +17,7 @@ use super::request::{InFlightRequest, Stage};
 use super::unit::lock::Part;
 use crate::data::clock::Now;
 use crate::data::id::NodeId;
-use crate::data::op::{Key, Op, RequestError};
+use crate::data::op::{Key, Request, RequestError};
 use crate::node::effects::Effects;
 use crate::node::health::Health;
 use crate::node::io::RequestTicket;
@@ -142,9 +142,9 @@ impl Requests {
         self.parked.values().map(|running| &**running)
     }
 
-    /// Returns the operation of each request, and whether it is a repeated removal, which has no budget of a step.
-    pub(crate) fn operations(&self) -> impl Iterator<Item = (&Op, bool)> {
-        self.iter().map(|running| (&running.request.op, running.is_repeated_removal()))
+    /// Returns each request, and whether it is a repeated removal, which has no budget of a step.
+    pub(crate) fn operations(&self) -> impl Iterator<Item = (&Request, bool)> {
+        self.iter().map(|running| (&running.request, running.is_repeated_removal()))
     }
 
     /// Returns the tickets of the requests that `is_concerned` selects, in ascending order.

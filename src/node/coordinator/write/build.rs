@@ -3,15 +3,15 @@
 use super::decision::{Situation, WriteDecision};
 use super::relocate::{self, previous_tally};
 use crate::data::clock::Hlc;
-use crate::data::extended::Access;
 use crate::data::failure::Overload;
 use crate::data::id::{Dot, Incarnation};
 use crate::data::lifetime::ExpiryCopy;
 use crate::data::mutation::{Basis, Delta, Effect, Entry, Mutation};
 use crate::data::object::Object;
-use crate::data::op::{Reply, Request, RequestError};
+use crate::data::op::{Access, Reply, Request, RequestError};
 use crate::data::path::Component;
 use crate::data::row::{Put, Row};
+use crate::data::step::StepRole;
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::errors::too_many_entries;
 use crate::node::coordinator::life::admit::check_op_id;
@@ -38,7 +38,6 @@ use crate::node::types::key::deletes_key;
 use crate::node::types::mutations::Mutations;
 use crate::node::types::needs::{Handling, Placement};
 use crate::storage::StoreError;
-use crate::wire::carriers::step_role::StepRole;
 use crate::wire::codec;
 use crate::wire::message::{RepairRow, Scope};
 
@@ -105,7 +104,7 @@ pub(in crate::node::coordinator) fn store_write(
             }
             WriteDecision::Refuse(_) | WriteDecision::WrongType(_) | WriteDecision::Restart(_) => Vec::new(),
         };
-        if running.decoded.step_role() == Some(StepRole::Part) {
+        if running.request.step_role == Some(StepRole::Part) {
             running.notices = as_part(std::mem::take(&mut running.notices), running.operation());
         }
     }
@@ -279,7 +278,7 @@ pub(in crate::node::coordinator) fn plan_write(
         counts_on,
         planted: cx.options.planted,
     };
-    let (operation, narrowed) = (running.decoded.operation(&request.op), &running.paging.narrowed);
+    let (operation, narrowed) = (request.op.operation(), &running.paging.narrowed);
     let closures =
         (deletes && running.provenance(cx).is_some()).then(|| with_expiry.closures(wall_ms, || !knows_all()));
     let repeats_in = marker.and_then(|marker| marker.generation(cx, request, promised));

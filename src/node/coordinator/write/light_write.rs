@@ -38,7 +38,6 @@ use crate::node::types::mutations::Mutations;
 use crate::node::types::needs::Needs;
 use crate::ring::view::View;
 use crate::storage::StoreError;
-use crate::wire::carriers::op::Decoded;
 use crate::wire::message::{Counted, Kept, Refusal, Ticket};
 
 /// A write stays light for at most this long.
@@ -79,7 +78,7 @@ impl LightWrite {
 
     fn notices(&self, notified: Notified) -> Vec<Notice> {
         let Request { key, op, .. } = &self.request;
-        notices(notified, key, Decoded::default().operation(op), &STORED, Some(&*self.delta))
+        notices(notified, key, op.operation(), &STORED, Some(&*self.delta))
     }
 
     /// Answers the write and returns true if it has met its quorum.
@@ -272,8 +271,8 @@ fn promote(cx: &mut RequestContext, write: LightWrite) {
     replicating.acks = acks;
     let notices = write.notices(cx.view.notified());
     let LightWrite { origin, partition, started_us, request, .. } = write;
-    let needs = Decoded::default().operation(&request.op).needs();
-    let mut running = InFlightRequest::new(cx, (origin, partition, started_us), request, Default::default(), needs);
+    let needs = request.op.operation().needs();
+    let mut running = InFlightRequest::new(cx, (origin, partition, started_us), request, None, needs);
     (running.abandoned_us, running.lease, running.cancelled) = (write.abandoned_us, write.lease, write.cancelled);
     (running.epoch, running.receipt.layout, running.notices) = (write.epoch, write.layout, notices);
     (running.receipt.needed, running.unit.has_started) = (replicating.quorum.needed(), true);
@@ -322,7 +321,7 @@ fn plan(
     };
     let mut delta = cx.replica.build_delta(cx.overlay, cx.now, key, op_id, remember, above, |dots| {
         let mut out = Mutations::new(dots);
-        if Decoded::default().operation(op).plan(&mut out, &facts) == Ok(STORED) { out.list } else { Vec::new() }
+        if op.operation().plan(&mut out, &facts) == Ok(STORED) { out.list } else { Vec::new() }
     })?;
     Provenance::at(if planted == InjectedBug::ExpiryTakesLaterWrites { 0 } else { wall_ms })
         .record(&mut delta.mutations);

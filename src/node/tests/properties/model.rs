@@ -106,6 +106,7 @@ impl Model {
             Op::FlagGet | Op::FlagSet { .. } => Some(Type::Flag),
             Op::Kind | Op::Kinds | Op::Exists | Op::Deadline | Op::SetDeadline { .. } | Op::Set { .. } => None,
             Op::Delete | Op::DeleteRest => None,
+            other => unreachable!("no property test draws {other:?}"),
         };
         // A paged operation that has already started continues without a type check.
         let goes_on = matches!(op, Op::SetPageRemove { from: 1.., .. } | Op::HashPageRemove { from: 1.., .. });
@@ -209,6 +210,7 @@ impl Model {
                 self.held = on.then_some((Value::Flag, at_ms));
                 Reply::Bool(kind.is_some())
             }
+            other => unreachable!("no property test draws {other:?}"),
         })
     }
 

@@ -14,11 +14,10 @@ pub(crate) mod walk;
 use super::needs::{Handling, OwnRows, Placement, PreRead};
 use super::walk::{Walk, WalkLimits};
 use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_count, distinct};
-use crate::data::extended::Access;
 use crate::data::failure::Invalid;
 use crate::data::mutation::Effect;
 use crate::data::object::Object;
-use crate::data::op::{Reply, RequestError};
+use crate::data::op::{Access, Reply, RequestError};
 use crate::data::path::Path;
 use crate::data::row::Row;
 use crate::data::section::Section;
@@ -26,7 +25,6 @@ use crate::data::stream::{StreamError, StreamId};
 use crate::data::stream_group::{GroupAction as Action, GroupOp, GroupReply, NAME_BYTES_MAX};
 use crate::data::types::Type;
 use crate::node::io::ShardOptions;
-use crate::wire::carriers::reply::stream_reply;
 use crate::wire::message::Scope;
 use rows::PendingRow;
 use walk::GroupWalk;
@@ -85,7 +83,7 @@ impl DataType for GroupOp {
         let section = Section::pending(&self.group);
         let is_live = |path: &Path| object.rows.get(path).is_some_and(|row| object.register_in(row, wall_ms).is_some());
         if !is_live(&Section::GROUPS.path(&self.group)) {
-            return Ok(stream_reply(&GroupReply::NoGroup));
+            return Ok(Reply::from(GroupReply::NoGroup));
         }
         let paths = distinct(ids).map(|id| section.path(&id.to_bytes())).filter(is_live);
         let effects = Vec::from_iter(paths.filter_map(|path| {
@@ -98,11 +96,11 @@ impl DataType for GroupOp {
         }));
         let reply = GroupReply::Count(effects.len() as u64);
         out.chunked(effects);
-        Ok(stream_reply(&reply))
+        Ok(Reply::from(reply))
     }
 
     fn duplicate_reply(&self, _: &Found, traces: &Traces) -> Option<Reply> {
-        Some(stream_reply(&match self.action {
+        Some(Reply::from(match self.action {
             Action::Ack { .. } => GroupReply::Count(traces.own_rows()?.count() as u64),
             Action::Create { .. } | Action::SetId { .. } | Action::CreateConsumer { .. } | Action::Import { .. } => {
                 (traces.fields(true)? > 0).then_some(GroupReply::Count(1))?

@@ -12,7 +12,7 @@ use crate::data::collect::CollectTree;
 use crate::data::list::End;
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
-use crate::data::op::RequestError;
+use crate::data::op::{Reply, RequestError};
 use crate::data::path::Component;
 use crate::data::row::{Generation, Row};
 use crate::data::section::Section;
@@ -24,7 +24,6 @@ use crate::node::types::stream::walk::Listed;
 use crate::node::types::walk::{Narrowed, OwnerReply, Progress, WalkLimits};
 use crate::wire::carriers::group::{Lookup, Report};
 use crate::wire::carriers::holdings::{Holdings, Survey};
-use crate::wire::carriers::reply::stream_reply;
 use crate::wire::carriers::stretch::{Part, Stretch};
 use crate::wire::message::Scope;
 
@@ -161,7 +160,7 @@ impl GroupWalk {
                 }
                 let group = group.take().map(|group| (Section::GROUPS.path(&op.group), group));
                 let spared = take(&mut delivery.spared);
-                let decided = Decided { reply: stream_reply(&reply), changes: take(changes), group, spared };
+                let decided = Decided { reply: Reply::from(reply), changes: take(changes), group, spared };
                 Ok(Progress::Done { rows: take(read), skipped: 0, narrowed: Some(Narrowed::Group(Box::new(decided))) })
             }
         }

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
-use crate::data::extended::Access;
 use crate::data::list::{self, Element, End, ListOp};
 use crate::data::object::Object;
+use crate::data::op::Access;
 use crate::data::row::Row;
 use crate::wire::message::{PAGE_BYTES, PAGE_PLACES};
 

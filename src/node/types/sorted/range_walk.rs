@@ -18,11 +18,10 @@ use bytes::Bytes;
 
 use super::ROWS;
 use crate::data::collect::CollectTree;
-use crate::data::extended::Access;
 use crate::data::id::mix64;
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
-use crate::data::op::RequestError;
+use crate::data::op::{Access, RequestError};
 use crate::data::path::{Component, PLACES, Path};
 use crate::data::row::{Generation, Row};
 use crate::data::sorted::{self, Position, Range, Selection, SortedOp};

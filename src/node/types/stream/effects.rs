@@ -20,7 +20,6 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::types::generation::generation_for_addition;
 use crate::node::types::walk::WalkLimits;
 use crate::node::types::{Facts, Found, Mutations};
-use crate::wire::carriers::reply::stream_reply;
 
 impl Steps for StreamOp {
     fn query(&self, read: &mut Read, _: WalkLimits, _: u64) -> Result<Option<Query>, RequestError> {
@@ -41,11 +40,13 @@ impl Steps for StreamOp {
             Self::Range(_) => Reply::Pairs(pairs()),
             Self::Page(_) => Reply::PairPage { pairs: pairs(), next: main.has_more.then_some(0) },
             Self::Exists => Reply::Bool(groups > 0 || head_of(main, object, wall_ms).is_some()),
-            Self::Head => stream_reply(&head_of(main, object, wall_ms)),
+            Self::Head => Reply::StreamHead(head_of(main, object, wall_ms)),
             Self::Info => {
                 let [first, last] = [oldest, &main.names[..]].map(|names| first_entry(names, object, wall_ms));
                 let head = head_of(main, object, wall_ms).or((groups > 0).then(Head::default));
-                stream_reply(&head.map(|head| Info { head, length: length_of(main), groups, first, last }))
+                Reply::StreamInfo(
+                    head.map(|head| Box::new(Info { head, length: length_of(main), groups, first, last })),
+                )
             }
             _ => Reply::Integer(length_of(main) as i64),
         }

@@ -341,7 +341,7 @@ impl Cluster {
         {
             self.tickets += 1;
             let ticket = ticket_in_call(self.tickets, place, &request);
-            self.unanswered.insert(ticket, (reply, may_wake(&request.op).then(|| key_hash(&request.key))));
+            self.unanswered.insert(ticket, (reply, may_wake(&request).then(|| key_hash(&request.key))));
             node.inbox.push(Event::Request(ClientRequest { ticket, request, terms, sole }));
         }
     }

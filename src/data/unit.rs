@@ -1,14 +1,12 @@
 //! The requests with which a transaction or a script (a *unit*) locks its keys, runs its commands and unlocks the keys.
 //!
-//! Each travels as an ordinary [`Request`](crate::data::op::Request) whose operation is an [`Envelope`].
-//! The types are encoded by position.
+//! Each is an ordinary [`Request`](super::op::Request) with an [`Action`]. The types are encoded by position.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::bundle::{Bundle, Turn};
-use crate::data::id::NodeId;
-use crate::data::op::Op;
+use super::id::NodeId;
 
 /// The SHA-1 digest that names a script.
 pub(crate) type ScriptId = [u8; 20];
@@ -41,13 +39,16 @@ pub(crate) struct Place {
     pub is_first: bool,
 }
 
-/// A step of a transaction or script, or an operation on the stored scripts. It is sent in an [`Envelope`].
+/// A step of a transaction or script, or an operation on the stored scripts.
+///
+/// The request of an action that is not a [command](Action::is_command) has the operation `Op::Exists`, and counts as a read
+/// unless the action is a bundle that may write.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum Action {
     /// Waits until the key is free and locks it. The receipt's coordinator is the node that granted the lock. From cluster
     /// version 7 on, units send `Lock` instead.
     Begin { unit: u64 },
-    /// Runs the envelope's operation, provided that the transaction or script still has the key's lock.
+    /// Runs the request's operation, provided that the transaction or script still has the key's lock.
     Run(LockId),
     /// Keeps the lock by reporting that the transaction or script is still running, with no command in flight.
     Renew(LockId),
@@ -66,7 +67,7 @@ pub(crate) enum Action {
     Lock { unit: u64, claim: Claim, waited_us: u64, wait_us: u64 },
     /// Reports that the holder waits at another key for the unit `by`.
     Blocked { lock_id: LockId, by: u64 },
-    /// Runs the envelope's operation when the key is free, or after `wait_us` even if another unit holds the key.
+    /// Runs the request's operation when the key is free, or after `wait_us` even if another unit holds the key.
     Visit { wait_us: u64 },
     /// Returns the encoded causal context that the owner `node` has for the key's partition, as `Reply::Value`.
     Context { node: NodeId },
@@ -113,21 +114,8 @@ impl Action {
         }
     }
 
-    /// Returns true if the action executes the operation of its envelope.
+    /// Returns true if the action executes the request's operation.
     pub fn is_command(&self) -> bool {
         matches!(self, Action::Run(_) | Action::Step { .. } | Action::Defer(_) | Action::Visit { .. })
     }
-
-    /// Encodes this action as an [`Op`], in an envelope that has no operation to run.
-    pub fn into_op(self) -> Op {
-        Envelope { action: self, op: Op::Exists }.into_op()
-    }
-}
-
-/// An action and the operation that it applies to. The actions that are not [commands](Action::is_command) carry
-/// [`Op::Exists`], and count as reads unless they are bundles that may write.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub(crate) struct Envelope {
-    pub action: Action,
-    pub op: Op,
 }

@@ -2,12 +2,15 @@
 //!
 //! The types are encoded by position.
 
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use std::cell::Cell;
 
+use bytes::Bytes;
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize};
+
+use super::id::OpId;
+use super::op::{Access, Key, Op, Reply, RequestError};
 use super::unit::LockId;
-use crate::data::id::OpId;
-use crate::data::op::{Key, Op, Reply, RequestError};
 
 /// The most requests that one bundle runs.
 pub(crate) const COMMANDS_MAX: usize = 256;
@@ -80,7 +83,39 @@ pub(crate) enum Decline {
     Unfit,
 }
 
+impl Verdict {
+    pub fn of(reply: &Reply) -> Option<&Self> {
+        if let Reply::Verdict(verdict) = reply { Some(verdict) } else { None }
+    }
+}
+
+impl From<Verdict> for Reply {
+    fn from(verdict: Verdict) -> Self {
+        Self::Verdict(Box::new(verdict))
+    }
+}
+
+/// Decodes a verdict, and refuses one inside another. A damaged message could otherwise nest deeply enough to overflow the stack.
+pub(super) fn outermost_verdict<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<Verdict>, D::Error> {
+    thread_local! {
+        static IS_IN_VERDICT: Cell<bool> = const { Cell::new(false) };
+    }
+    if IS_IN_VERDICT.replace(true) {
+        return Err(D::Error::custom("a verdict contains another verdict"));
+    }
+    let verdict = Deserialize::deserialize(deserializer);
+    IS_IN_VERDICT.set(false);
+    verdict
+}
+
 impl Bundle {
+    /// Returns the strongest access of the bundle's commands.
+    pub fn access(&self) -> Access {
+        let commands = self.work.commands().iter().map(|command| command.op.access());
+        let script = matches!(self.work, Work::Script { is_read_only: false, .. }).then_some(Access::Write);
+        commands.chain(script).max().unwrap_or(Access::Read)
+    }
+
     pub fn is_script(&self) -> bool {
         matches!(self.work, Work::Script { .. })
     }
