@@ -70,6 +70,7 @@ pub use feed::Feed;
 pub use options::ClientOptions;
 pub use proof::{ProofError, Proving, WithProof};
 
+use crate::data::attempt::Attempt;
 use crate::data::choices::{Choices, KeyPolicy};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
@@ -286,7 +287,7 @@ impl Client {
         let mut request = Request {
             consistency: self.settings.consistency,
             op_id: name.map(|name| name.op_id),
-            fresh: name.is_none_or(|name| name.fresh),
+            attempt: Attempt::marked(name.is_none_or(|name| name.fresh)),
             remember: name.is_some(),
             mixes: self.settings.mixes,
             ..Request::new(self.key(copy(&key)), op)

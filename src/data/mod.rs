@@ -19,6 +19,8 @@
 #![warn(missing_docs)]
 
 pub(crate) mod acl;
+#[doc(hidden)]
+pub mod attempt;
 pub(crate) mod bundle;
 pub(crate) mod choices;
 pub mod clock;

@@ -10,6 +10,7 @@
 
 use bytes::Bytes;
 
+use crate::data::attempt::Attempt;
 use crate::data::consistency::Receipt;
 use crate::data::flush::KeyPart;
 use crate::data::id::OpId;
@@ -57,14 +58,17 @@ pub async fn delete(steps: &impl StepExecutor, request: Request, until_us: u64) 
             return progress.answer(Err(error));
         }
     }
-    // A first attempt that finds no rows is not recorded, so a retry would remove entries added in between.
-    let fresh = request.fresh && !progress.any;
     let op = match progress.spared.take() {
         Some((part, name)) => Op::from(StepOp::RemoveLast { part, name }),
         None if progress.any => Op::FinishDelete,
         None => Op::DeleteRest,
     };
-    let last = progress.step(steps, Request { op, fresh, ..request }).await;
+    let mut last = Request { op, ..request };
+    if progress.any {
+        // A first attempt that finds no rows is not recorded, so a retry would remove entries added in between.
+        last.mark_as_retry();
+    }
+    let last = progress.step(steps, last).await;
     progress.answer(last)
 }
 
@@ -100,8 +104,13 @@ impl Progress {
         let (mut from, mut limit) = (Some(0), PAGE_PLACES);
         let part = if of == Collection::Members { KeyPart::Members } else { KeyPart::Fields };
         // The request's own operation ID is reserved for the final step, so that a retry continues until then.
-        let with_new_id =
-            |op| Request { op, op_id: Some(steps.step_id()), fresh: true, remember: false, ..request.clone() };
+        let with_new_id = |op| Request {
+            op,
+            op_id: Some(steps.step_id()),
+            attempt: Attempt::First,
+            remember: false,
+            ..request.clone()
+        };
         while let Some(start) = from {
             let spares = self.spared.is_none() && request.remember;
             let op = match of {

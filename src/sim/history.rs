@@ -6,6 +6,7 @@ use bytes::Bytes;
 use crate::data::consistency::Receipt;
 use crate::data::id::OpId;
 use crate::data::op::{Key, Op, Reply, Request, RequestError};
+use crate::data::rerun::Rerun;
 
 /// The outcome of a client operation, over all its attempts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,6 +31,8 @@ pub struct Call {
     pub ended_us: u64,
     pub end: End,
     pub tries: u32,
+    /// True if the operation has been sent to any node.
+    pub was_sent: bool,
     /// True if the client has abandoned its latest attempt and not sent another yet.
     pub given_up: bool,
     /// True if the operation is sent to one node and never retried.
@@ -54,6 +57,7 @@ impl Call {
             ended_us: u64::MAX,
             end: End::Open,
             tries: 0,
+            was_sent: false,
             given_up: false,
             sole: false,
             maybe: false,
@@ -75,9 +79,9 @@ impl Call {
         self.request.op_id.expect("every call of the simulator has an operation id")
     }
 
-    /// Returns true if the operation has been sent to any node.
-    pub fn was_sent(&self) -> bool {
-        !self.request.fresh
+    /// Returns true if even the first attempt reports an earlier one with an unknown outcome. The random options choose a few such calls.
+    pub fn feigns_unknown_attempt(&self) -> bool {
+        self.request.is_unmarked() && self.request.mixes && self.request.rerun() == Rerun::Irreversible
     }
 
     /// Returns true unless the operation is known to have had no effect.

@@ -12,6 +12,7 @@ use super::message::{Body, PeerMessage, Ticket};
 use super::scan_round::ScanRound;
 use super::sequence;
 use super::shard_message::Message;
+use crate::data::attempt::Attempt;
 use crate::data::consistency::{Consistency, Receipt};
 use crate::data::id::{OpId, Partition};
 use crate::data::op::{Key, Op, Reply, Request, RequestError, Response};
@@ -54,36 +55,21 @@ fn decode<'de, T: Deserialize<'de> + Into<Message>, D: Deserializer<'de>>(
 pub(crate) struct Options {
     consistency: Consistency,
     timeout_us: u64,
-    fresh: bool,
+    attempt: Attempt,
     remember: bool,
-    alike: bool,
     mixes: bool,
     action: Option<Arc<Action>>,
     step_role: Option<StepRole>,
 }
 
 impl Options {
-    fn of(
-        &Request { consistency, timeout_us, fresh, remember, alike, mixes, ref action, step_role, .. }: &Request,
-    ) -> Self {
-        Self { consistency, timeout_us, fresh, remember, alike, mixes, action: action.clone(), step_role }
+    fn of(&Request { consistency, timeout_us, attempt, remember, mixes, ref action, step_role, .. }: &Request) -> Self {
+        Self { consistency, timeout_us, attempt, remember, mixes, action: action.clone(), step_role }
     }
 
     fn request(&self, key: Key, op: Op, op_id: Option<OpId>) -> Request {
-        let Self { consistency, timeout_us, fresh, remember, alike, mixes, ref action, step_role } = *self;
-        Request {
-            key,
-            op,
-            consistency,
-            timeout_us,
-            op_id,
-            fresh,
-            remember,
-            alike,
-            mixes,
-            action: action.clone(),
-            step_role,
-        }
+        let Self { consistency, timeout_us, attempt, remember, mixes, ref action, step_role } = *self;
+        Request { key, op, consistency, timeout_us, op_id, attempt, remember, mixes, action: action.clone(), step_role }
     }
 }
 
@@ -213,7 +199,7 @@ mod tests {
             Body::Forward {
                 ticket: number.into(),
                 extra: None,
-                request: Request { op_id, fresh, ..Request::new(key, Op::Delete) },
+                request: Request { op_id, attempt: Attempt::marked(fresh), ..Request::new(key, Op::Delete) },
             }
         };
         let reply = |ticket, unchanged| {

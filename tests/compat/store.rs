@@ -39,6 +39,7 @@ use tidewater::wire::codec;
 use crate::common::{Cli, PROGRAM};
 use crate::compat::checks::{CLUSTER_VERSION, STORE_FORMAT, format_of, until_scrubbed_clean};
 use crate::compat::release;
+use tidewater::data::attempt::Attempt;
 
 const CLUSTER: &str = "compat";
 const PARTITIONS: u16 = 8;
@@ -118,7 +119,7 @@ async fn a_node_serves_everything_in_a_format_6_store() {
         let op_id = op_ids.lines().find_map(|line| OpId::parse(line.strip_prefix(key.as_str())?.trim()));
         assert!(op_id.is_some(), "no operation ID is recorded for {key}");
         let increment = Op::Increment { by: Decimal::from_integer(7), integer: true };
-        let request = Request { op_id, fresh: false, remember: true, alike: true, ..request(&key, increment) };
+        let request = Request { op_id, attempt: Attempt::Unmarked, remember: true, ..request(&key, increment) };
         let Response { result, receipt } = n1.handle().submit(request).await;
         assert_eq!((result, receipt.duplicate), (Ok(Reply::Integer(7)), true), "{key}");
     }

@@ -74,7 +74,7 @@ impl Node {
         }
         let fresh = Request::new(key.clone(), op.clone());
         let op_id = Some(OpId::new(self.now.wall_ms, [number as u8; 10]));
-        let out = self.lane.run_batch(self.now, vec![Request { op_id, fresh: true, ..fresh }], Vec::new()).unwrap();
+        let out = self.lane.run_batch(self.now, vec![Request { op_id, ..fresh }], Vec::new()).unwrap();
         assert_eq!(out.responses().count(), 1, "answered at once");
         let mut result = out.responses().next().unwrap().result.clone();
         if let Ok(reply) = &mut result {

@@ -72,7 +72,7 @@ impl Node {
         let mut unique = [0; 10];
         unique[..8].copy_from_slice(&self.requests.to_be_bytes());
         let op_id = Some(OpId::new(self.now.wall_ms, unique));
-        let request = Request { op_id, fresh: true, ..Request::new(Key::new(key.to_owned()), op) };
+        let request = Request { op_id, ..Request::new(Key::new(key.to_owned()), op) };
         self.step(1, Some(request)).responses().next().expect("a single node replies at once").result.clone().unwrap()
     }
 

@@ -209,7 +209,6 @@ fn set(number: usize) -> Request {
     let mut random = [0; 10];
     random[..8].copy_from_slice(&(number as u64).to_be_bytes());
     request.op_id = Some(OpId::new(WALL_MS, random));
-    request.fresh = true;
     request
 }
 

@@ -12,6 +12,7 @@ use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{self, ErrorReply, Outcome};
 pub(super) use crate::api::resp::retry::derived;
 use crate::api::resp::{declined, retry};
+use crate::data::attempt::Attempt;
 use crate::data::consistency::Receipt;
 use crate::data::failure::{Applied, Code};
 use crate::data::op::{self, Key, Op, Reply, Request, RequestError, Response};
@@ -340,27 +341,17 @@ async fn submit_call<B: Backend>(
 pub fn request<B: Backend>(backend: &B, key: Key, op: Op, terms: &RequestOptions, number: u64) -> Request {
     // Each attempt of a command sends its own confirmations.
     let given = terms.op_id.filter(|_| !declined::is_confirmation(&op));
-    let (op_id, fresh, remember) = match (op.is_read(), given) {
-        (true, _) => (None, true, false),
-        (false, None) => (Some(backend.op_id()), true, false),
-        (false, Some(given)) => (Some(if number == 0 { given } else { derived(given, number) }), false, true),
+    let (op_id, attempt, remember) = match (op.is_read(), given) {
+        (true, _) => (None, Attempt::First, false),
+        (false, None) => (Some(backend.op_id()), Attempt::First, false),
+        // A client that supplies an ID does not say whether this is its first attempt.
+        (false, Some(given)) => {
+            (Some(if number == 0 { given } else { derived(given, number) }), Attempt::Unmarked, true)
+        }
     };
-    // A client that supplies an ID does not say whether this is its first attempt.
     let (consistency, timeout_us) = (terms.consistency, terms.timeout_us);
     let mixes = retry::is_placeholder(&op);
-    Request {
-        key,
-        op,
-        consistency,
-        timeout_us,
-        op_id,
-        fresh,
-        remember,
-        alike: !fresh,
-        mixes,
-        action: None,
-        step_role: None,
-    }
+    Request { key, op, consistency, timeout_us, op_id, attempt, remember, mixes, action: None, step_role: None }
 }
 
 /// Keeps the weaker of `new` and the receipt in `kept` (the degraded one, or else the one with fewer acknowledgements),

@@ -21,6 +21,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::api::backend::{Backend, has_bug};
 use crate::api::resp::pop::{Source, is_empty};
 use crate::api::resp::sender::Sender;
+use crate::data::attempt::Attempt;
 use crate::data::consistency::{Consistency, Level};
 use crate::data::op::{Key, Op, Outcome, Reply, Request, RequestError, Response};
 use crate::host::clock;
@@ -133,7 +134,7 @@ impl OpenPop {
         for op in writes {
             // Unlike a known retry, this request may settle for the fallback level at which the pop may have run.
             let op_id = Some(self.sender.backend.op_id());
-            let request = Request { op, op_id, fresh: false, alike: true, mixes: false, ..self.request.clone() };
+            let request = Request { op, op_id, attempt: Attempt::Unmarked, mixes: false, ..self.request.clone() };
             if let Err(error) = self.insist(&request).await.result {
                 return self.report(Err(error));
             }

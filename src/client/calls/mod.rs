@@ -108,7 +108,7 @@ impl Calls {
         self.budget.lock().expect("no code panics while holding this lock")
     }
 
-    /// Runs a request with retries within `timeout`. If `request.fresh` is false on entry, an earlier call has already
+    /// Runs a request with retries within `timeout`. If `request.is_first_attempt()` is false on entry, an earlier call has already
     /// sent its operation ID. With `terms`, `proof` receives the proof of the latest attempt that returned one.
     /// `own` is as in [`ClientFrame::Request`].
     pub async fn request(
@@ -122,12 +122,12 @@ impl Calls {
         let (op_id, mutation) = (request.op_id, !request.is_read());
         let replicas = self.map().layout.replicas;
         if let Err(sentence) = request.consistency.check(replicas) {
-            let outcome = if mutation && !request.fresh { Outcome::Unknown } else { Outcome::NotApplied };
+            let outcome = if mutation && !request.is_first_attempt() { Outcome::Unknown } else { Outcome::NotApplied };
             let error = RequestError::BadConsistency(sentence);
             return Err(ClientError::Refused { error, outcome, op_id, receipt: Box::default(), attempts: 0 });
         }
         let mut tries = Attempts::begin(self, timeout, mutation);
-        tries.sent_before = mutation && !request.fresh;
+        tries.sent_before = mutation && !request.is_first_attempt();
         tries.may_lease = mutation && request.rerun() != Rerun::Irreversible;
         tries.payload_bytes = request.payload_bytes();
         if mutation && request.consistency.write.is_majority_of(self.map().layout.replicas) {

@@ -180,7 +180,7 @@ fn respond(world: &mut World, name: &str, request: Request) -> Response {
     let acks = NAMES.iter().take(2).map(ack);
     let receipt = Receipt { coordinator: Some(NodeId::from_name(name)), acks: acks.collect(), ..Receipt::default() };
     if let Some(op_id) = request.op_id {
-        world.sent.push((op_id, request.fresh));
+        world.sent.push((op_id, request.is_first_attempt()));
     }
     if let Some(Behavior::Refuses(error) | Behavior::RefusesAfter(_, error)) = world.behaviors.get(name) {
         return Response { result: Err(error.clone()), receipt };

@@ -356,7 +356,12 @@ impl Lane {
         let Pending { mut request, requester } = client;
         let (reply, terms) = (&requester.reply, requester.terms.clone());
         request.timeout_us -= waited_us;
-        if queued_us > 0 && request.op_id.is_some() && request.fresh && !request.remember && reply.owns_op_id() {
+        if queued_us > 0
+            && request.op_id.is_some()
+            && request.is_first_attempt()
+            && !request.remember
+            && reply.owns_op_id()
+        {
             // An owner treats an old operation ID as a possible retry and pays for a pre-read. This ID has not left
             // the node, so it can be replaced.
             request.op_id = Some(OpId::new(now.wall_ms, clock::random_bytes()));

@@ -115,7 +115,7 @@ pub(super) fn offer_lower_level(
     check_fallback(level, replicas).map_err(RequestError::BadConsistency)?;
     let lowered = asked.lowered(level, replicas);
     // The lower level may not find the earlier attempt of a retry.
-    let is_retry = !running.request.fresh && !running.request.alike;
+    let is_retry = !running.request.is_first_attempt() && !running.request.is_unmarked();
     if lowered == asked && !running.has_max_age() || is_retry && !running.needs.may_run_twice() {
         return Ok(());
     }

@@ -40,7 +40,7 @@ use crate::wire::message::{LogRow, RepairRow, Scope};
 /// A request between admission and reply.
 pub struct InFlightRequest {
     pub origin: Origin,
-    /// The client's request. A retry clears `fresh`, and a fallback level replaces `consistency`. `for_owner` builds the forwarded form.
+    /// The client's request. A retry changes `attempt`, and a fallback level replaces `consistency`. `for_owner` builds the forwarded form.
     pub request: Request,
     pub needs: Needs,
     pub partition: Partition,
@@ -264,7 +264,7 @@ impl InFlightRequest {
             let is_after = |began_ms| op_id.wall_ms() > began_ms + OP_ID_AHEAD_MS;
             op_id.wall_ms() <= cx.now.wall_ms + OP_ID_AHEAD_MS && cx.replica.began_ms.is_some_and(is_after)
         };
-        self.request.alike
+        self.request.is_unmarked()
             && (cx.view.phase().is_none() && cx.view.absent_holders(self.partition).next().is_none()
                 || cx.options.planted == InjectedBug::FirstOwnerTrusted)
             && cx.view.owners(self.partition).next() == Some(cx.options.me)

@@ -78,7 +78,7 @@ impl Restart {
             Restart::SkipKeyLock => running.skips_key_lock = true,
             Restart::Unconfirmed => running.confirmation = Confirmation::Refused,
             Restart::TreatAsRetry => {
-                running.request.fresh = false;
+                running.request.mark_as_retry();
                 running.confirmation.renew();
             }
             Restart::DoubtExpiry => running.extra_read.doubts_copy = true,

@@ -37,7 +37,7 @@ impl InFlightRequest {
         self.request.consistency.stays_in_zone()
             && cx.view.zone_of(coordinator) != self.zone(cx)
             && !cx.view.has_other_layouts()
-            && self.request.fresh
+            && self.request.is_first_attempt()
             && (self.is_sole() || self.lease.is_exclusive)
             && self.bounded.is_none()
             && match self.unit.action.as_deref() {

@@ -2,6 +2,7 @@
 
 use super::command::{Command, Origin};
 use super::{Serial, SerialContext};
+use crate::data::attempt::Attempt;
 use crate::data::op::{Condition, Op, Request, RequestError};
 use crate::data::terms::{Terms, TermsError, UnitAction, UnitStep};
 use crate::node::coordinator::{check_op_id, not_in_layout};
@@ -39,13 +40,17 @@ impl Serial {
         let Terms { session, max_age_ms, if_equal, step, .. } = terms;
         cx.stats.add(if request.is_read() { "reads_total" } else { "writes_total" }, is_command(&step).into());
         cx.stats.add("requests_by_level_total/serial", is_command(&step).into());
-        let may_repeat = request.op_id.is_some() && (request.remember || step.is_none() && !(sole && request.fresh));
+        let may_repeat =
+            request.op_id.is_some() && (request.remember || step.is_none() && !(sole && request.is_first_attempt()));
         let stores_reply = may_repeat && !request.is_read() && !cx.has_bug(InjectedBug::RepliesNotStored);
         let (partition, timeout_us) = (cx.view.partition_of(&request.key.bytes), request.timeout_us);
         let mut call = Box::new(Call { request, if_equal, stores_reply });
         // The leader finds every earlier attempt by itself.
         call.request.take_unknown_attempt();
-        call.request.set_resent(false);
+        // Only this node can know that it has resent the write.
+        if call.request.attempt == Attempt::Resent {
+            call.request.attempt = Attempt::Unmarked;
+        }
         let task = match step {
             Some(step) => Task::Step(call, step),
             None => Task::Single(call),

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use super::SerialContext;
 use super::resend::{self, Attempt};
 use super::time::Clocks;
+use crate::data::attempt;
 use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::consistency::{Consistency, Receipt};
 use crate::data::id::{Incarnation, OpId, Partition};
@@ -297,7 +298,7 @@ impl Draft {
     }
 
     fn execute(&mut self, cx: &mut SerialContext, request: Request) -> Result<Result<Reply, RequestError>, StoreError> {
-        let request = Request { consistency: Consistency::ONE, fresh: true, alike: false, ..request };
+        let request = Request { consistency: Consistency::ONE, attempt: attempt::Attempt::First, ..request };
         let (mut out, options) = (Effects::default(), cx.options);
         self.with_fork(cx, |draft, overlay, now| {
             let solo = ShardState {

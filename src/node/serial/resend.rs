@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::SerialContext;
 use super::command::Command;
+use crate::data::attempt;
 use crate::data::context::{Context, Interval};
 use crate::data::id::{Incarnation, Partition};
 use crate::data::op::Key;
@@ -45,7 +46,7 @@ impl Command {
         {
             cx.stats.add("serial_resends_total", 1);
             call.stores_reply = true;
-            call.request.set_resent(true);
+            call.request.attempt = attempt::Attempt::Resent;
         }
     }
 
@@ -53,7 +54,9 @@ impl Command {
     pub fn attempt(&self, cx: &SerialContext, is_confirmed: bool) -> Attempt {
         match self.request() {
             _ if self.is_first_attempt() => Attempt::First { is_checked: is_confirmed || !self.sees_plain_writes() },
-            Some(request) if request.is_resent() && !cx.has_bug(InjectedBug::UnknownIdsTakenForNew) => {
+            Some(request)
+                if request.attempt == attempt::Attempt::Resent && !cx.has_bug(InjectedBug::UnknownIdsTakenForNew) =>
+            {
                 // The deadline has travelled by the wall clocks.
                 let age_us = request.timeout_us.min(cx.options.settle_us) + 1_000 * cx.options.clock_ahead_max_ms;
                 Attempt::Resent { since_us: self.deadline_us.saturating_sub(age_us) }

@@ -4,7 +4,8 @@
 //! clock can be far from the leader's, and the unchanged expiry would give a lease any length, including none.
 
 use super::SerialContext;
-use crate::data::op::{Op, Reply};
+use crate::data::attempt::Attempt;
+use crate::data::op::{Op, Reply, Request};
 use crate::node::injected_bugs::InjectedBug;
 use crate::wire::serial::Task;
 
@@ -31,8 +32,10 @@ pub(super) fn not_before(cx: &SerialContext, clock_ms: u64, chosen_ms: u64) -> u
 /// The Rust client computes expiries by its own clock, which also dates the operation ID, and repeats both in a retry. An
 /// ID from `TW.ID` or HTTP may be much older than the command, whose expiry the frontend computes for each attempt.
 pub(super) fn sender_time_ms(task: &Task, wall_ms: u64) -> u64 {
+    let dates_its_id =
+        |request: &Request| matches!(request.attempt, Attempt::First | Attempt::Retry) && !request.is_read();
     match task {
-        Task::Single(call) | Task::Step(call, _) if !call.request.alike && !call.request.is_read() => {
+        Task::Single(call) | Task::Step(call, _) if dates_its_id(&call.request) => {
             call.request.op_id.map_or(wall_ms, |op_id| op_id.wall_ms())
         }
         _ => wall_ms,

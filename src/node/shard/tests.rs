@@ -89,7 +89,7 @@ impl Node {
 
     fn request(&self, key: &str, op: Op) -> Event {
         let op_id = Some(OpId::new(self.now.wall_ms, [0; 10]));
-        let request = Request { op_id, fresh: true, ..Request::new(Key::new(key.to_owned()), op) };
+        let request = Request { op_id, ..Request::new(Key::new(key.to_owned()), op) };
         Event::Request(ClientRequest { ticket: 1, request, terms: None, sole: true })
     }
 

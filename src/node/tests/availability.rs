@@ -2,6 +2,7 @@
 
 use super::cuts::increment;
 use super::*;
+use crate::data::attempt::Attempt;
 use crate::data::consistency::Level;
 use crate::node::replica::RECENT_US;
 
@@ -52,7 +53,7 @@ fn a_local_quorum_write_without_effect_fills_the_place_of_the_local_owner() {
     let asked = (3..6).find(|node| zone_of(*node) == zone_of(0)).unwrap();
     cluster.isolate(Some(0));
     let local = Consistency { read: Level::LocalQuorum, write: Level::LocalQuorum, ..Consistency::default() };
-    let request = Request { fresh: true, ..cluster.request("k", Op::SetRemove { members: vec!["a".into()] }, local) };
+    let request = cluster.request("k", Op::SetRemove { members: vec!["a".into()] }, local);
     let (response, _) = cluster.call(asked, request, Terms::default());
     assert_eq!(response.result, Ok(Reply::Integer(0)));
     assert!(response.receipt.acks.iter().any(|ack| ack.stand_in_for == Some(cluster.nodes[0].0)), "{response:?}");
@@ -204,7 +205,7 @@ fn an_increment_on_both_sides_of_a_long_cut_counts_once() {
 fn increment_across_long_cut(restart_after_s: Option<u64>) {
     let mut cluster = Cluster::of(&["z"; 5], 1);
     cluster.cut = (0..3).flat_map(|owner| [(owner, 3), (owner, 4)]).collect();
-    let request = Request { fresh: true, ..cluster.request("k", increment(), Consistency::default()) };
+    let request = cluster.request("k", increment(), Consistency::default());
     let ticket = cluster.submit(3, request, Terms::default());
     cluster.cut.extend((0..3).flat_map(|owner| [(3, owner), (4, owner)]));
     assert_eq!(cluster.answer(ticket).0.result, Ok(Reply::Integer(1)));
@@ -234,7 +235,7 @@ fn the_retry_of_an_overwritten_swap_gets_its_reply() {
     let first = cluster.request("k", swap("new"), Consistency::ONE);
     let reply = cluster.call(0, first.clone(), Terms::default()).0.result.unwrap();
     cluster.run(0, "k", put("last"));
-    assert_eq!(cluster.call(1, Request { fresh: false, ..first }, Terms::default()).0.result, Ok(reply));
+    assert_eq!(cluster.call(1, Request { attempt: Attempt::Retry, ..first }, Terms::default()).0.result, Ok(reply));
     assert_eq!(cluster.run(0, "k", Op::Get), text("last"));
 }
 
@@ -244,7 +245,7 @@ fn a_concurrent_write_does_not_fail_a_write_whose_pre_read_was_slow() {
         let mut cluster = Cluster::of(&["z"; 4], 1);
         (cluster.repairs, cluster.cut) = (false, [(0, 2), (2, 0)].into());
         let all = Consistency { read: Level::All, write: Level::Count(3), ..Consistency::default() };
-        let request = Request { fresh, ..cluster.request("k", op, all) };
+        let request = Request { attempt: Attempt::marked(fresh), ..cluster.request("k", op, all) };
         cluster.deliver(0, Event::Request(ClientRequest { ticket: 0, request, terms: None, sole: false }));
         (0..150).for_each(|_| cluster.tick(1));
         cluster.run(2, "k", put("concurrent"));

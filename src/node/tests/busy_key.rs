@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::{Cluster, ROUND_TRIP_US, put, text};
+use crate::data::attempt::Attempt;
 use crate::data::consistency::{Consistency, Level};
 use crate::data::list::{End, ListOp};
 use crate::data::op::{Condition, Op, Reply, Request, SetExpiry};
@@ -196,7 +197,7 @@ fn a_retry_pops_nothing_more_at_an_owner_that_has_the_removal_without_its_id() {
         cluster.call(1, first.clone(), Terms::default()).0.result.unwrap();
         cluster.isolate(None);
         cluster.with_replica(0, |replica, _| replica.forget_recent(u64::MAX, 0));
-        cluster.call(0, Request { fresh: false, ..first }, Terms::default());
+        cluster.call(0, Request { attempt: Attempt::Retry, ..first }, Terms::default());
         let length = if planted == InjectedBug::None { 2 } else { 1 };
         assert_eq!(cluster.run(1, "k", ListOp::Length.into()), Reply::Integer(length));
     }

@@ -2,6 +2,7 @@
 
 use super::cuts::increment;
 use super::{Cluster, put};
+use crate::data::attempt::Attempt;
 use crate::data::consistency::Consistency;
 use crate::data::failure::Invalid;
 use crate::data::id::Partition;
@@ -19,7 +20,7 @@ fn pop(cluster: &mut Cluster, size: usize) -> (Request, Reply) {
     let op = Op::from(ListOp::Pop { end: End::Left, count: 1 });
     let first = Request { remember: true, ..cluster.request("k", op, Consistency::default()) };
     let reply = cluster.call(0, first.clone(), Terms::default()).0.result.unwrap();
-    (Request { fresh: false, ..first }, reply)
+    (Request { attempt: Attempt::Retry, ..first }, reply)
 }
 
 fn has_reply(cluster: &mut Cluster, node: usize, pop: &Request) -> bool {
@@ -65,7 +66,7 @@ fn every_record_keeps_the_later_reply_of_a_pop_that_a_client_has_run_twice() {
     cluster.isolate(Some(0));
     cluster.run(1, "k", push("b"));
     let pop = cluster.request("k", ListOp::Pop { end: End::Left, count: 1 }.into(), Consistency::ONE);
-    let pop = Request { remember: true, fresh: false, alike: true, ..pop };
+    let pop = Request { remember: true, attempt: Attempt::Unmarked, ..pop };
     for (node, value) in [(0, "a"), (1, "b")] {
         assert_eq!(cluster.call(node, pop.clone(), Terms::default()).0.result, Ok(Reply::Members(vec![value.into()])));
         assert!(has_reply(&mut cluster, node, &pop));
@@ -85,7 +86,11 @@ fn every_owner_gets_a_small_reply_without_a_string() {
         cluster.run(0, "k", put("1"));
         let (is_forwarded, request) = (op == increment(), cluster.request("k", op, Consistency::default()));
         let op_id = request.op_id.unwrap();
-        cluster.submit(if is_forwarded { 3 } else { 0 }, Request { fresh: is_forwarded, ..request }, Terms::default());
+        cluster.submit(
+            if is_forwarded { 3 } else { 0 },
+            Request { attempt: Attempt::marked(is_forwarded), ..request },
+            Terms::default(),
+        );
         (0..50).for_each(|_| cluster.tick(10));
         for node in 0..3 {
             let is_in_memory = cluster.with_replica(node, |replica, _| replica.recent.replies.get(op_id).is_some());
@@ -126,7 +131,7 @@ fn a_log_page_carries_a_reply_that_is_only_in_memory() {
     let mut cluster = Cluster::distant();
     cluster.isolate(Some(2));
     let first = Request {
-        fresh: false,
+        attempt: Attempt::Retry,
         ..cluster.request("k", Op::SetAdd { members: vec!["a".into()] }, Consistency::default())
     };
     cluster.call(0, first.clone(), Terms::default()).0.result.unwrap();

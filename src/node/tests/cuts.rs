@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::{Cluster, ROUND_TRIP_US, put, text};
+use crate::data::attempt::Attempt;
 use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
 use crate::data::flush::KeyPart;
@@ -255,7 +256,7 @@ fn the_retry_of_a_paged_deletion_reports_the_key_before_and_after_the_last_step(
         let page = cluster.run(0, "k", StepOp::RemoveAllButOne { part, from: 0, limit: 20 }.into());
         let Reply::MemberPage { members, next: None } = &page else { panic!("{page:?}") };
         cluster.each_owner_answers(&count, &Reply::Integer(1));
-        let retry = Request { fresh: false, ..cluster.request("k", Op::Delete, Consistency::default()) };
+        let retry = Request { attempt: Attempt::Retry, ..cluster.request("k", Op::Delete, Consistency::default()) };
         if is_finished {
             let op = Op::from(StepOp::RemoveLast { part, name: members[0].clone() });
             cluster.call(0, Request { op, ..retry.clone() }, Terms::default()).0.result.unwrap();

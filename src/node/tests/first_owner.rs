@@ -1,6 +1,7 @@
 //! While the owners are reachable, only one client is told that it removed or claimed something.
 
 use super::{Cluster, put};
+use crate::data::attempt::Attempt;
 use crate::data::consistency::{Consistency, Level};
 use crate::data::failure::Invalid;
 use crate::data::op::{Op, Outcome, Reply, Request, RequestError};
@@ -102,7 +103,12 @@ fn a_rejection_reaches_the_client_once_the_silent_first_owner_answers() {
         let first = cluster.request("k", Op::SetAdd { members: vec!["m".into()] }, Consistency::default());
         cluster.call(node, first.clone(), Terms::default()).0.result.unwrap();
         // A retried `COPY` sends such a write, and expects to hear that its ID is in use.
-        let other = Request { op: Op::SetRemove { members: Vec::new() }, fresh: false, timeout_us: 4_000_000, ..first };
+        let other = Request {
+            op: Op::SetRemove { members: Vec::new() },
+            attempt: Attempt::Retry,
+            timeout_us: 4_000_000,
+            ..first
+        };
         match lost {
             Some(links) => cluster.cut = links.into(),
             None => cluster.stalled = Some((0, cluster.now.mono_us + 1_500_000)),

@@ -2,6 +2,7 @@
 
 use super::serial::{increment, serial, typed_writes};
 use super::*;
+use crate::data::attempt::Attempt;
 use crate::data::decimal::Decimal;
 use crate::data::op::DeadlineCondition;
 use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
@@ -16,7 +17,8 @@ enum Mode {
 }
 
 fn run(cluster: &mut Cluster, op: Op, mode: Mode) -> Reply {
-    let request = Request { fresh: mode != Mode::Retried, ..cluster.request("k", op, Consistency::default()) };
+    let request =
+        Request { attempt: Attempt::marked(mode != Mode::Retried), ..cluster.request("k", op, Consistency::default()) };
     cluster.call(0, request, if mode == Mode::Serial { serial() } else { Terms::default() }).0.result.unwrap()
 }
 

@@ -1,6 +1,7 @@
 //! A shard finds a failed peer once and in time, and never suspects a healthy one.
 
 use super::{Cluster, put, text};
+use crate::data::attempt::Attempt;
 use crate::data::consistency::{Consistency, Level};
 use crate::data::op::{Op, Request, Response};
 use crate::data::terms::Terms;
@@ -229,7 +230,7 @@ fn a_retry_does_not_await_an_owner_that_cannot_answer_in_time() {
     cluster = cluster.with_rivals(&[near]);
     cluster.run(near, "k", put("v"));
     pass(&mut cluster, 500);
-    let retry = Request { fresh: false, ..cluster.request("k", put("w"), Consistency::default()) };
+    let retry = Request { attempt: Attempt::Retry, ..cluster.request("k", put("w"), Consistency::default()) };
     let Response { result, receipt } = cluster.call(near, retry, Terms::default()).0;
     assert!(result.is_ok() && receipt.took_us < 10_000, "{result:?}, {receipt:?}");
 }

@@ -5,6 +5,7 @@ use std::ops::Bound::{Excluded, Included};
 use bytes::Bytes;
 
 use super::{Cluster, put};
+use crate::data::attempt::Attempt;
 use crate::data::clock::{AsOf, Hlc};
 use crate::data::list::{End, ListOp};
 use crate::data::object::Object;
@@ -80,7 +81,7 @@ fn the_index_gives_no_direct_answer_for_a_score_that_may_count_a_retry_twice() {
     let range = Op::from(SortedOp::Range { selection: Selection::new(Range::ALL) });
     for fresh in [true, false] {
         let op = Op::from(SortedOp::Increment { member: "m".into(), by: 1.0, rule: ScoreRule::ALWAYS });
-        let request = Request { fresh, ..cluster.request("k", op, Default::default()) };
+        let request = Request { attempt: Attempt::marked(fresh), ..cluster.request("k", op, Default::default()) };
         cluster.call(0, request, Default::default()).0.result.unwrap();
         assert_eq!(cluster.both_answers(&range).0.is_some(), fresh);
     }

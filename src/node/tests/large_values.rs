@@ -1,6 +1,7 @@
 //! Reads and writes of the largest allowed value, of which a message holds only one copy.
 
 use super::*;
+use crate::data::attempt::Attempt;
 use crate::data::consistency::Level;
 use crate::data::failure::Busy;
 use crate::data::op::DeadlineCondition;
@@ -26,7 +27,7 @@ fn a_retry_replicates_the_value_in_messages_that_fit() {
         // The second retry finds the write at every owner.
         for _ in 0..2 {
             let consistency = Consistency { read: Level::All, write: Level::All, ..Consistency::default() };
-            let retry = Request { fresh: false, consistency, ..request.clone() };
+            let retry = Request { attempt: Attempt::Retry, consistency, ..request.clone() };
             let response = cluster.call(next, retry, Terms::default()).0;
             assert!(response.result.is_ok() && response.receipt.duplicate, "{response:?}");
         }
@@ -83,7 +84,7 @@ fn retry_at_second_owner(cluster: &mut Cluster, request: Request) {
     cluster.call(0, Request { consistency: Consistency::ONE, ..request.clone() }, Terms::default()).0.result.unwrap();
     cluster.cut.clear();
     let consistency = Consistency { read: Level::All, write: Level::All, ..Consistency::default() };
-    let response = cluster.call(1, Request { fresh: false, consistency, ..request }, Terms::default()).0;
+    let response = cluster.call(1, Request { attempt: Attempt::Retry, consistency, ..request }, Terms::default()).0;
     assert!(response.result.is_ok() && response.receipt.duplicate, "{response:?}");
     cluster.cut = around_first;
 }

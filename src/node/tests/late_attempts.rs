@@ -1,6 +1,7 @@
 //! An attempt that arrives long after another one adds no second effect.
 
 use super::{Cluster, text};
+use crate::data::attempt::Attempt;
 use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
 use crate::data::id::OpId;
@@ -77,7 +78,7 @@ fn an_abandoned_attempt_needs_a_quorum_that_lacks_the_acknowledged_one() {
             let mut cluster = Cluster::of(&["z"; 4][..size], 1);
             cluster.isolate(Some(0));
             let request = cluster.request("k", write.clone(), Consistency { owners_only, ..Consistency::default() });
-            let request = Request { remember: true, fresh: false, alike: true, ..request };
+            let request = Request { remember: true, attempt: Attempt::Unmarked, ..request };
             cluster.call(1, request.clone(), Terms::default()).0.result.unwrap();
             assert_eq!(cluster.run(1, "k", Op::Delete), Reply::Bool(true));
             (cluster.cut, cluster.repairs) = ([(0, 1), (1, 0), (0, 2), (2, 0)].into(), false);
@@ -101,7 +102,7 @@ fn a_write_with_a_clients_id_has_one_effect_if_a_node_repeats_it_at_the_next_own
             let request = cluster.request("k", write.clone(), Consistency::default());
             let op_id = request.op_id.map(|op_id| OpId((u128::from_be_bytes(op_id.0) + (lead_ms << 80)).to_be_bytes()));
             cluster.loses = |it| it.from == 0 && !it.is_read();
-            let request = Request { op_id, remember: true, fresh: false, alike: true, ..request };
+            let request = Request { op_id, remember: true, attempt: Attempt::Unmarked, ..request };
             cluster.call(2, request, Terms::default()).0.result.unwrap();
             assert!(cluster.key_rows(0) > 0, "the first owner has run it too");
             cluster.isolate(Some(0));

@@ -1,6 +1,7 @@
 //! A retried increment counts once, although its first coordinator is lost just after it has sent a later total.
 
 use super::*;
+use crate::data::attempt::Attempt;
 use crate::data::decimal::Decimal;
 use crate::data::failure::Busy;
 use crate::data::op::RequestError;
@@ -12,7 +13,7 @@ fn count_after_loss((add, read): (&Op, &Op), is_hinted: bool, retries_first: boo
     cluster.isolate(Some(0));
     let first = cluster.request("k", add.clone(), Consistency::ONE);
     cluster.call(0, first.clone(), Terms::default()).0.result.unwrap();
-    let retry = Request { fresh: false, consistency: Consistency::default(), ..first };
+    let retry = Request { attempt: Attempt::Retry, consistency: Consistency::default(), ..first };
     if retries_first {
         cluster.call(1, retry.clone(), Terms::default()).0.result.unwrap();
     }
@@ -86,7 +87,7 @@ fn the_next_total_brings_the_id_of_a_refused_increment() {
     cluster.isolate(Some(0));
     cluster.repairs = true;
 
-    let retry = Request { fresh: false, consistency: Consistency::default(), ..first };
+    let retry = Request { attempt: Attempt::Retry, consistency: Consistency::default(), ..first };
     cluster.call(1, retry, Terms::default()).0.result.unwrap();
     cluster.wait(5);
     assert_eq!(cluster.run(2, "k", Op::Get), text("2"));
@@ -107,7 +108,7 @@ fn a_retry_that_reaches_no_owner_after_the_handoff_claims_no_copy() {
         assert_eq!(cluster.hints(4).0, 0);
         cluster.unreachable = vec![0, 1, 2];
         [3, 4].into_iter().for_each(|node| cluster.show_up(node, |other| other >= 3));
-        let (response, _) = cluster.call(4, Request { fresh: false, ..first }, Terms::default());
+        let (response, _) = cluster.call(4, Request { attempt: Attempt::Retry, ..first }, Terms::default());
         assert_eq!(response.result, Err(RequestError::ReplyLost), "{op:?} : {response:?}");
     }
 }

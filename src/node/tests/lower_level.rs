@@ -1,6 +1,7 @@
 //! A request with a fallback level settles for it only if too few nodes can be reached, and a write then applies once.
 
 use super::*;
+use crate::data::attempt::Attempt;
 use crate::data::consistency::Level;
 use crate::data::decimal::Decimal;
 use crate::data::op::RequestError;
@@ -102,8 +103,8 @@ fn a_conditional_write_that_another_owner_may_have_run_does_not_settle() {
     assert!(matches!(result, Err(RequestError::Timeout { mutation: true, .. })), "{result:?}");
 
     cluster.isolate(Some(node));
-    let retry = Request { fresh: false, ..cluster.request("k", take.clone(), Consistency::default()) };
+    let retry = Request { attempt: Attempt::Retry, ..cluster.request("k", take.clone(), Consistency::default()) };
     assert!(cluster.call(node, retry, fallback(Level::Count(1))).0.result.is_err());
-    let first_attempt = Request { fresh: true, ..cluster.request("k", take, Consistency::default()) };
+    let first_attempt = cluster.request("k", take, Consistency::default());
     assert!(cluster.call(node, first_attempt, fallback(Level::Count(1))).0.result.is_ok());
 }

@@ -2,6 +2,7 @@
 
 use super::serial::{increment, typed_writes};
 use super::*;
+use crate::data::attempt::Attempt;
 use crate::data::notification::Notified;
 use crate::data::op::DeadlineCondition;
 use crate::data::terms::UnitAction;
@@ -55,7 +56,7 @@ fn an_event_waits_for_the_write_level_and_a_retry_repeats_none() {
         assert_eq!(cluster.take_notices(), "");
         cluster.answer(ticket).0.result.unwrap();
         assert_eq!(cluster.take_notices(), "set");
-        cluster.call(1, Request { fresh: false, ..request }, Terms::default()).0.result.unwrap();
+        cluster.call(1, Request { attempt: Attempt::Retry, ..request }, Terms::default()).0.result.unwrap();
         assert_eq!(cluster.take_notices(), "");
     }
 }

@@ -1,6 +1,7 @@
 //! Requests and layout changes end, although an owner is in a full sync or is gone for good.
 
 use super::*;
+use crate::data::attempt::Attempt;
 use crate::data::consistency::Level;
 use crate::data::id::Partition;
 use crate::data::path::{Component, Path};
@@ -40,7 +41,7 @@ fn an_owner_in_a_full_sync_counts_as_a_fallback_node() {
 
     let consistency = Consistency { write: Level::All, ..Consistency::default() };
     let (Response { result, receipt }, _) =
-        cluster.call(0, Request { fresh: false, consistency, ..first }, Terms::default());
+        cluster.call(0, Request { attempt: Attempt::Retry, consistency, ..first }, Terms::default());
     assert_eq!((result, receipt.duplicate), (Ok(Reply::Integer(1)), true));
     assert!(receipt.acks.iter().any(|ack| ack.stand_in_for == Some(cluster.nodes[0].0)), "{receipt:?}");
 }
@@ -68,7 +69,7 @@ fn an_owner_in_a_full_sync_keeps_a_hint_for_itself_if_it_reaches_only_one_other_
                 None => (first, Reply::Integer(1)),
             };
             let (Response { result, receipt }, _) =
-                cluster.call(coordinator, Request { fresh: false, ..request }, Terms::default());
+                cluster.call(coordinator, Request { attempt: Attempt::Retry, ..request }, Terms::default());
             assert_eq!(result, Ok(reply), "{case}");
             let syncing = cluster.id(0);
             let is_own_hint = receipt.acks.iter().any(|ack| (ack.node, ack.stand_in_for) == (syncing, Some(syncing)));
@@ -109,7 +110,7 @@ fn a_write_that_times_out_names_the_full_sync_of_its_coordinator() {
     cluster.begin_full_sync();
 
     cluster.cut = [(2, 0)].into();
-    let error = cluster.call(0, Request { fresh: false, ..first }, Terms::default()).0.result.unwrap_err();
+    let error = cluster.call(0, Request { attempt: Attempt::Retry, ..first }, Terms::default()).0.result.unwrap_err();
     assert!(error.to_string().contains("(full sync in progress)"), "{error}");
 }
 
@@ -124,7 +125,7 @@ fn an_owner_in_a_full_sync_keeps_an_overwritten_entry_until_its_successor_arrive
     cluster.begin_full_sync();
 
     let without_effect = cluster.request("k", set("other", true), Consistency::default());
-    let (response, _) = cluster.call(0, Request { fresh: false, ..without_effect }, Terms::default());
+    let (response, _) = cluster.call(0, Request { attempt: Attempt::Retry, ..without_effect }, Terms::default());
     assert_eq!(response.result, Ok(Reply::Integer(0)));
     cluster.isolate(Some(0));
     assert_eq!(cluster.run(0, "k", Op::HashAll), Reply::Pairs(vec![("f".into(), "old".into())]));

@@ -1,6 +1,7 @@
 //! A replica that learns of an overwrite from the log never holds its removal without its new value.
 
 use super::*;
+use crate::data::attempt::Attempt;
 use crate::data::id::Partition;
 use crate::node::replica::Replica;
 use crate::wire::message::{LogRow, Scope};
@@ -25,7 +26,7 @@ fn overwritten(times: usize) -> [(Cluster, Request); 2] {
             let op = if matches!(reply, Reply::Siblings { .. }) { sibling("new", Some(reply)) } else { put("new") };
             reply = cluster.run(0, "k", op);
         }
-        (cluster, Request { fresh: false, ..first })
+        (cluster, Request { attempt: Attempt::Retry, ..first })
     })
 }
 

@@ -1,6 +1,7 @@
 //! A retry gets the reply of the first attempt, whether a client or a node makes it. Another write under its ID is refused.
 
 use super::{ClientRequest, Cluster, Event, put, text};
+use crate::data::attempt::Attempt;
 use crate::data::clock::Hlc;
 use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
@@ -24,7 +25,7 @@ fn increment() -> Op {
 }
 
 fn named(cluster: &mut Cluster, op: Op) -> Request {
-    Request { remember: true, fresh: false, alike: true, ..cluster.request("k", op, Consistency::default()) }
+    Request { remember: true, attempt: Attempt::Unmarked, ..cluster.request("k", op, Consistency::default()) }
 }
 
 fn attempt(cluster: &mut Cluster, node: usize, request: &Request) -> Reply {
@@ -104,7 +105,7 @@ fn a_retry_finds_a_reply_that_only_the_first_coordinator_has() {
         let mut cluster = Cluster { repairs: false, ..Cluster::of(&["z"; 4], 1) };
         cluster.isolate(Some(3));
         let add = Op::SetAdd { members: vec!["a".into(), "b".into()] };
-        let first = Request { remember, fresh: false, ..cluster.request("k", add, Consistency::ONE) };
+        let first = Request { remember, attempt: Attempt::Retry, ..cluster.request("k", add, Consistency::ONE) };
         assert_eq!(attempt(&mut cluster, 3, &first), Reply::Integer(2));
         cluster.isolate(None);
         // The hint with the write arrives, and that with the reply does not.
@@ -218,7 +219,7 @@ fn a_stored_reply_is_not_listed_and_ends_with_its_operation_id() {
 fn an_owner_that_has_only_the_id_of_a_write_does_not_vouch_for_it() {
     for coordinator in [0, 1] {
         let mut cluster = Cluster::new();
-        let request = Request { alike: false, ..named(&mut cluster, put("v")) };
+        let request = Request { attempt: Attempt::Retry, ..named(&mut cluster, put("v")) };
         // Node 0 has the state of a former fallback node that has not delivered its hint.
         let now = cluster.now;
         cluster.with_replica(0, |replica, overlay| {
@@ -249,7 +250,7 @@ fn a_retry_gets_the_reply_that_version_7_has_stored() {
         cluster.run(0, "k", ListOp::Push { end: End::Right, values, if_exists: false }.into());
         let pop = named(&mut cluster, ListOp::Pop { end: End::Left, count: 1 }.into());
         // The only attempt of a write keeps no reply.
-        let request = Request { fresh: true, remember: false, ..pop.clone() };
+        let request = Request { attempt: Attempt::First, remember: false, ..pop.clone() };
         cluster.deliver(0, Event::Request(ClientRequest { ticket: u64::MAX, request, terms: None, sole: true }));
         assert_eq!(cluster.answer(u64::MAX).0.result, Ok(Reply::Members(vec!["a".into()])));
         store_old_reply(&mut cluster, &pop, &[5, 0, 6, 1, 1, b'a', 0, 0]);
@@ -306,14 +307,14 @@ fn a_strict_write_that_succeeds_in_a_retry_replaces_an_earlier_one_from_a_faster
         // No view shows that the last owner is cut off, so it misses one write and tries the next.
         (cluster.ahead_ms, cluster.isolated) = (Some((0, 300)), Some(2));
         cluster.run(0, "k", old);
-        let request = Request { fresh: true, remember: true, ..cluster.request("k", new, strict) };
+        let request = Request { remember: true, ..cluster.request("k", new, strict) };
         cluster.deliver(
             2,
             Event::Request(ClientRequest { ticket: 0, request: request.clone(), terms: None, sole: false }),
         );
         assert!(cluster.answer(0).0.result.is_err());
         cluster.isolated = None;
-        assert!(cluster.call(2, Request { fresh: false, ..request }, Terms::default()).0.result.is_ok());
+        assert!(cluster.call(2, Request { attempt: Attempt::Retry, ..request }, Terms::default()).0.result.is_ok());
         let value = format!("{:?}", cluster.run(1, "k", read));
         assert!(value.contains("new"), "{value}");
     }
@@ -382,7 +383,8 @@ fn a_node_that_reaches_the_first_coordinator_gets_its_reply_although_the_other_o
     cluster.cut.clear();
     cluster.wait(3);
     cluster.cut = apart.into_iter().chain([(3, 0)]).collect();
-    let retry = Request { fresh: false, timeout_us: 4_500_000, consistency: Consistency::default(), ..request };
+    let retry =
+        Request { attempt: Attempt::Retry, timeout_us: 4_500_000, consistency: Consistency::default(), ..request };
     let ticket = cluster.submit(3, retry, Terms::default());
     cluster.cut.remove(&(3, 0));
     assert_eq!(cluster.answer(ticket).0.result, Ok(Reply::Integer(1)));

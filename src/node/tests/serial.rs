@@ -1,6 +1,7 @@
 //! Serial commands in chosen situations. The simulator checks their order under random faults.
 
 use super::*;
+use crate::data::attempt::Attempt;
 use crate::data::consistency::Level;
 use crate::data::decimal::Decimal;
 use crate::data::list::{End, ListOp};
@@ -116,7 +117,7 @@ fn a_retry_at_the_next_leader_gets_the_first_reply_and_position() {
     let (_, first) = cluster.call(0, request.clone(), serial());
     cluster.isolate(Some(0));
     assert_eq!(cluster.serially(1, increment()), Ok(Reply::Integer(2)));
-    let (retry, proof) = cluster.call(2, Request { fresh: false, ..request }, serial());
+    let (retry, proof) = cluster.call(2, Request { attempt: Attempt::Retry, ..request }, serial());
     assert_eq!((retry.result, retry.receipt.duplicate, proof), (Ok(Reply::Integer(1)), true, first));
 }
 

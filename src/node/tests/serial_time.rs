@@ -2,6 +2,7 @@
 
 use super::serial::{serial, typed_writes};
 use super::*;
+use crate::data::attempt::Attempt;
 use crate::data::op::{DeadlineCondition, RequestError};
 
 const STEPS_MS: [u64; 4] = [400, 4_500, 60_000, 3_600_000];
@@ -55,7 +56,8 @@ fn a_lease_has_its_length_while_only_some_clocks_have_stepped_back() {
         let request = cluster.request("k", expiry_writes(entry_ms + 1_000)[write].clone(), Consistency::default());
         // An ID from `TW.ID` says nothing about the time of its TTL.
         let op_id = Some(OpId::new(if is_fresh { entry_ms } else { entry_ms - 30_000 }, [1; 10]));
-        let request = Request { op_id, fresh: is_fresh, alike: !is_fresh, ..request };
+        let attempt = if is_fresh { Attempt::First } else { Attempt::Unmarked };
+        let request = Request { op_id, attempt, ..request };
         cluster.call(1, request.clone(), serial()).0.result.unwrap();
         cluster.assert_lease_lasts_a_second(1, &format!("{request:?} with node {fast} ahead"));
     }
@@ -77,7 +79,11 @@ fn lock_with_a_slow_clock(fresh: bool) {
     };
     let request = cluster.request("k", lock, Consistency::default());
     cluster
-        .call(0, Request { op_id: Some(OpId::new(client_ms, [1; 10])), fresh, ..request }, serial())
+        .call(
+            0,
+            Request { op_id: Some(OpId::new(client_ms, [1; 10])), attempt: Attempt::marked(fresh), ..request },
+            serial(),
+        )
         .0
         .result
         .unwrap();
@@ -164,7 +170,7 @@ fn an_expired_operation_id_has_an_unknown_outcome_while_a_stalled_leader_may_run
     cluster.stalled = Some((0, cluster.now.mono_us + 10_000_000));
     let window_ms = ShardOptions::new(cluster.nodes[0].0).op_id_window_ms;
     let op_id = Some(OpId::new(cluster.now.wall_ms + 50 - window_ms, [1; 10]));
-    let request = Request { op_id, fresh: false, ..cluster.request("k", put("w"), Consistency::default()) };
+    let request = Request { op_id, attempt: Attempt::Retry, ..cluster.request("k", put("w"), Consistency::default()) };
     let error = cluster.call(1, request, serial()).0.result.unwrap_err();
     let expired = RequestError::OpIdExpired { window_ms }.to_string();
     assert_eq!(error, RequestError::Timeout { needed: 0, got: 0, missing: vec![expired], mutation: true });

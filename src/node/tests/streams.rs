@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 
 use super::Cluster;
+use crate::data::attempt::Attempt;
 use crate::data::consistency::Consistency;
 use crate::data::list::End;
 use crate::data::op::{DeadlineCondition, Op, Reply, Request, RequestError};
@@ -263,7 +264,7 @@ fn repair_first_attempt(cluster: &mut Cluster, op: StreamOp, path: &Path) -> Req
     let message = PeerMessage { partition: cluster.view.partition_of(b"k"), body }.into();
     let (from, epoch) = (cluster.nodes[2].0, cluster.nodes[2].1.epoch());
     cluster.deliver(1, Event::Peer(Received { from, epoch, arrived_us: 0, message }));
-    Request { fresh: false, consistency: Consistency::default(), ..first }
+    Request { attempt: Attempt::Retry, consistency: Consistency::default(), ..first }
 }
 
 #[test]

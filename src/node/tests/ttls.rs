@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::cuts::{Add, collections, increment, names, other_writes};
 use super::{Cluster, ROUND_TRIP_US, put, text};
+use crate::data::attempt::Attempt;
 use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
 use crate::data::op::{Condition, DeadlineCondition, Op, Reply, Request, SetExpiry};
@@ -102,7 +103,7 @@ fn a_retried_increment_counts_once_beside_a_surviving_tally() {
     cluster.wait(1);
     let first = cluster.request("k", increment(b"1"), Consistency::ONE);
     cluster.call(0, first.clone(), Terms::default()).0.result.unwrap();
-    cluster.call(1, Request { fresh: false, ..first }, Terms::default()).0.result.unwrap();
+    cluster.call(1, Request { attempt: Attempt::Retry, ..first }, Terms::default()).0.result.unwrap();
     cluster.heal();
     for _ in 0..2 {
         cluster.each_owner_answers(&Op::Get, &text("1"));
@@ -170,7 +171,7 @@ fn window_with_two_attempts(increment: &Op) -> Cluster {
     cluster.run(1, "k", increment.clone());
     let first = cluster.request("k", increment.clone(), Consistency::ONE);
     cluster.call(0, first.clone(), Terms::default()).0.result.unwrap();
-    cluster.call(1, Request { fresh: false, ..first }, Terms::default()).0.result.unwrap();
+    cluster.call(1, Request { attempt: Attempt::Retry, ..first }, Terms::default()).0.result.unwrap();
     cluster
 }
 
@@ -526,7 +527,7 @@ fn a_surviving_increment_is_found_behind_many_expired_ones() {
     let mut cluster = Cluster::new();
     // Each retried increment has a row of its own.
     let count = |cluster: &mut Cluster| {
-        let retry = Request { fresh: false, ..cluster.request("k", increment(), Consistency::default()) };
+        let retry = Request { attempt: Attempt::Retry, ..cluster.request("k", increment(), Consistency::default()) };
         cluster.call(0, retry, Terms::default()).0.result.unwrap();
     };
     (0..70).for_each(|_| count(&mut cluster));

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::Cluster;
+use crate::data::attempt::Attempt;
 use crate::data::consistency::Consistency;
 use crate::data::id::{Dot, Incarnation, OpId};
 use crate::data::op::{DeadlineCondition, Op, Reply, Request};
@@ -118,7 +119,9 @@ fn a_removal_keeps_an_attempt_that_has_replaced_a_write_which_it_has_not_read() 
     cluster.cut.extend([0, 1, 3].into_iter().flat_map(|near| [(near, 2), (2, near), (near, 4), (4, near)]));
     (0..5).for_each(|node| cluster.show_up(node, |other| [2, 4].contains(&node) == [2, 4].contains(&other)));
     assert_eq!(cluster.run(0, "k", Op::SetRemove { members: names(&["a"]) }), Reply::Integer(1));
-    for request in [cluster.request("k", sadd(&["a"]), Consistency::ONE), Request { fresh: false, ..request }] {
+    for request in
+        [cluster.request("k", sadd(&["a"]), Consistency::ONE), Request { attempt: Attempt::Retry, ..request }]
+    {
         let request = Request { consistency: Consistency::ONE, ..request };
         assert!(!cluster.call(2, request, Terms::default()).0.receipt.duplicate);
     }

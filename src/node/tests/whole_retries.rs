@@ -1,6 +1,7 @@
 //! A retry is acknowledged only once its level has all effects of the first attempt.
 
 use super::*;
+use crate::data::attempt::Attempt;
 use crate::data::clock::Hlc;
 use crate::data::consistency::Level;
 use crate::data::id::{Dot, Partition};
@@ -34,7 +35,7 @@ impl Cluster {
         self.isolated = Some(0);
         let first = self.request("k", op, Consistency::ONE);
         assert!(self.call(0, first.clone(), Terms::default()).0.result.is_ok());
-        Request { fresh: false, consistency: Consistency::default(), ..first }
+        Request { attempt: Attempt::Retry, consistency: Consistency::default(), ..first }
     }
 
     /// Makes node 0 trim its log, and reconnects the isolated node.
@@ -108,7 +109,8 @@ fn a_future_owner_that_has_copied_only_the_id_of_a_write_runs_its_retry() {
     next.members.retain(|member| member.id != cluster.nodes[2].0);
     cluster.view = View::of_record(&record.after(&Command::Apply(next), |_| true).expect("all are up")).all_up();
     cluster.isolate(None);
-    let retry = Request { fresh: false, timeout_us: 100_000, ..cluster.request("k", add(), Consistency::default()) };
+    let retry =
+        Request { attempt: Attempt::Retry, timeout_us: 100_000, ..cluster.request("k", add(), Consistency::default()) };
     let copied = [(retry.op_id.unwrap(), Dot { incarnation: Incarnation(7), counter: 1 }, false)];
     cluster.with_replica(3, |replica, overlay| replica.store_operations(overlay, Partition(0), &copied).unwrap());
     // The owners refuse the requests of the fourth node, so it coordinates.
@@ -163,7 +165,7 @@ fn a_removal_that_has_left_the_logs_of_a_majority_reads_the_slow_owner_that_its_
     cluster.overflow_log();
     cluster.stalled = Some((2, cluster.now.mono_us + 300_000));
     let consistency = Consistency { write: Level::All, ..Consistency::ONE };
-    let response = cluster.call(0, Request { fresh: false, consistency, ..first }, Terms::default()).0;
+    let response = cluster.call(0, Request { attempt: Attempt::Retry, consistency, ..first }, Terms::default()).0;
     assert_eq!((response.result, cluster.members_at(2)), (Ok(Reply::Integer(1)), MEMBERS.len() - 1));
 }
 

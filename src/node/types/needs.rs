@@ -167,10 +167,10 @@ impl Needs {
 
     /// Returns true if the request should go to the key's first reachable owner, even from another owner. With one
     /// coordinator, conditional writes run in sequence, only one client is told that it removed an entry, and
-    /// increments with client-chosen IDs all go into one counter total. `alike` is true if the client marks no attempt
-    /// as its first, so any may be a retry (`Request::alike`).
-    pub fn prefers_first_owner(self, alike: bool) -> bool {
-        self.is_conditional() || self.is_plain_removal() || alike && self.handling == Handling::Increments
+    /// increments with client-chosen IDs all go into one counter total. `is_unmarked` is true if the client marks no attempt
+    /// as its first, so any may be a retry (`Attempt::Unmarked`).
+    pub fn prefers_first_owner(self, is_unmarked: bool) -> bool {
+        self.is_conditional() || self.is_plain_removal() || is_unmarked && self.handling == Handling::Increments
     }
 
     /// Returns true if a read at `level` goes to the first owner. The other levels have chosen speed over order.

@@ -109,6 +109,6 @@ pub(super) fn may_drop_element(world: &World, pop: &Call) -> bool {
     world.exempts(
         Exemption::PopReplyLost,
         pop,
-        pop.end == End::Unknown || ran_twice && pop.maybe && (pop.request.alike || pop.request.mixes),
+        pop.end == End::Unknown || ran_twice && pop.maybe && (pop.request.is_unmarked() || pop.request.mixes),
     ) || ran_twice && (is_lost(world, pop) || super::has_lost_copy(world, pop, pop.ended_us))
 }

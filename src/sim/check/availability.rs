@@ -92,8 +92,7 @@ pub(crate) fn check(
     let is_split = circle.iter().any(|one| circle.iter().chain([&at]).any(|other| !world.is_reachable(*other, *one)));
     let is_forwarded = view.coordinators(partition).next() != Some(world.nodes[at].id);
     let is_irreversible = call.request.rerun() == Rerun::Irreversible;
-    // The random options of a first attempt can also form the report of an unanswered one.
-    let is_retry = call.maybe || call.request.clone().take_unknown_attempt();
+    let is_retry = call.maybe || call.feigns_unknown_attempt();
     let has_failed_forward = is_forwarded && is_split && error.is_unanswered();
     if world.exempts(Exemption::FirstReplyMissing, call, is_irreversible && (is_retry || has_failed_forward)) {
         return Ok(());

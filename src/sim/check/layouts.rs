@@ -322,7 +322,7 @@ pub(crate) fn sent(world: &World, (at, epoch): (usize, u64), message: &PeerMessa
             let Some(call) = world.history.calls.iter().rev().find(|call| call.request.op_id == delta.op_id) else {
                 return Ok(());
             };
-            let is_shared = call.request.alike && !call.sole;
+            let is_shared = call.request.is_unmarked() && !call.sole;
             let began = moves.at(call.begun_us);
             let is_successor = began.view.owners(*partition).next() != Some(me)
                 && world.view_of_shard(at, *partition).epoch() > began.record.epoch;

@@ -133,7 +133,7 @@ fn event(world: &World, chosen: &Chosen, number: usize) -> Result<Option<Event>,
     // The operation ID of a first attempt shows the client's clock.
     if let Some((asked_ms, stored_ms)) = expiry_of(&mut call.op().clone()).copied().zip(expiry_ms)
         && call.tries == 1
-        && !call.request.alike
+        && !call.request.is_unmarked()
     {
         let ttl_ms = asked_ms.saturating_sub(call.op_id().wall_ms());
         if stored_ms.saturating_sub(time_ms).abs_diff(ttl_ms) > ttl_ms / 100 {

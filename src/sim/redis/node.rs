@@ -178,7 +178,7 @@ impl Frontend {
         state.queued.extend(state.calls.drain(..).flatten().map(Queued::of_part));
         for Queued { request, terms, reply, sole } in state.queued.drain(..) {
             let written = may_wake(&request).then(|| key_hash(&request.key));
-            self.pops.extend(request.op_id.filter(|_| request.only_removes() && request.fresh));
+            self.pops.extend(request.op_id.filter(|_| request.only_removes() && request.is_first_attempt()));
             let running = Running { reply, since_us: self.now.mono_us, written };
             self.running.insert(world.submit(self.at, request, terms, sole), running);
         }

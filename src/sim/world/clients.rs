@@ -4,6 +4,7 @@
 use super::events::Event;
 use super::frontends::is_frontend_ticket;
 use super::{Client, SLACK_US, TRIES_MAX, WALL_START_MS, World};
+use crate::data::attempt;
 use crate::data::consistency::Consistency;
 use crate::data::id::OpId;
 use crate::data::op::{Key, Op, Outcome, Request, Response};
@@ -128,11 +129,10 @@ impl World {
             consistency: load::consistency(&mut self.load, self.plan.replicas, self.plan.zones),
             timeout_us: *self.load.pick(&[100_000, 500_000, 2_000_000]),
             op_id: Some(OpId::new(wall_ms, random)),
-            fresh: true,
+            // Imitate a client that supplies its own operation ID with `TW.ID`.
+            attempt: if random[0] % 4 == 0 { attempt::Attempt::Unmarked } else { attempt::Attempt::First },
             // An operation ID that is kept only in the log covers only retries that arrive before the log is trimmed.
             remember: self.load.chance(800_000) || self.plan.log_keep_us < 10_000_000,
-            // Imitate a client that supplies its own operation ID with `TW.ID`.
-            alike: random[0] % 4 == 0,
             mixes: random[1] % 16 == 0,
             action: None,
             step_role: None,
@@ -159,7 +159,7 @@ impl World {
         let request = Request {
             timeout_us: FINAL_TIMEOUT_US,
             op_id: Some(OpId::new(self.true_ms(), random)),
-            fresh: op.is_read(),
+            attempt: attempt::Attempt::marked(op.is_read()),
             mixes: true,
             ..Request::new(key, op)
         };
@@ -194,14 +194,19 @@ impl World {
         let held = &mut self.history.calls[call];
         let (tries, sole) = (held.tries, held.sole);
         let mut request = held.request.clone();
-        request.alike &= !sole && !request.is_read();
-        request.fresh &= !request.alike;
-        if held.maybe && !request.alike && !request.is_read() {
-            request.repeat_after_unknown();
+        if request.is_unmarked() && !sole && !request.is_read() {
+            if held.feigns_unknown_attempt() {
+                (request.attempt, request.mixes) = (attempt::Attempt::AfterUnknown, false);
+            }
+        } else {
+            request.attempt = attempt::Attempt::marked(!held.was_sent && request.attempt != attempt::Attempt::Retry);
+            if held.maybe && !request.is_read() {
+                request.repeat_after_unknown();
+            }
         }
         self.ghost.ledger.sent_us.insert(held.op_id(), self.now_us);
         // Any later attempt is a retry of one that may have taken effect.
-        held.request.fresh = false;
+        held.was_sent = true;
         request.timeout_us = held.request.timeout_us;
         let ticket = ((call as u64) << 8) | u64::from(tries);
         let wait = self.net.between(50, 500);
@@ -275,7 +280,7 @@ impl World {
         let held = &self.history.calls[call];
         if self.plan.is_timed() && held.tries < TRIES_MAX {
             self.after(1_000, Event::Try { call });
-        } else if !(held.sole && held.was_sent()) && held.tries < TRIES_MAX && self.load.chance(850_000) {
+        } else if !(held.sole && held.was_sent) && held.tries < TRIES_MAX && self.load.chance(850_000) {
             let wait = self.load.between(1_000, 200_000);
             self.after(wait, Event::Try { call });
         } else {

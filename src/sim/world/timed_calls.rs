@@ -40,7 +40,7 @@ impl World {
         let mut random = [0; 10];
         random[..8].copy_from_slice(&self.load.draw().to_be_bytes());
         let (key, op_id) = (Key::new(format!("r{{{tag}}}{number}")), Some(OpId::new(self.true_ms(), random)));
-        let request = Request { op_id, fresh: true, remember: true, ..Request::new(key, op) };
+        let request = Request { op_id, remember: true, ..Request::new(key, op) };
         self.history.calls.push(Call::new(client, request, self.now_us));
         self.clients.push(Client { call: Some(number), ..Client::default() });
         self.send_try(number);

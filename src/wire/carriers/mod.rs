@@ -11,7 +11,6 @@
 //! | `group` | the new or pending entries of a consumer group, and their report | a reserved name in `Scope::Fields`, and a sibling row |
 //! | `holdings` | the pending entries of a group by consumer | the same |
 //! | `abridged` | a read without the key's garbage | a reserved digest in `Body::Read` |
-//! | `attempt` | an earlier attempt with an unknown outcome | `Request::alike` together with `Request::mixes` |
 //! | `first_reply` | the reply to a write, for its retries | a delta's anchor, a log entry's row, or further operation IDs |
 //! | `resets` | the increments that an owner has reset | further incarnations in `PlacementReport::seen` |
 //! | `scan` | the namespace of a key scan | the top bytes of the limit |
@@ -19,7 +18,6 @@
 //! | `probe` | a probe of a peer's health | `Body::AskTallied` without operation IDs |
 
 pub(crate) mod abridged;
-mod attempt;
 pub(crate) mod expired;
 pub(crate) mod first_reply;
 pub(crate) mod group;

@@ -22,6 +22,7 @@ use crate::api::http::connection::Connection;
 use crate::api::http::response;
 use crate::data::acl::commands::Scope;
 use crate::data::acl::{Action, Category, Denial};
+use crate::data::attempt::Attempt;
 use crate::data::choices::Choices;
 use crate::data::consistency::Consistency;
 use crate::data::id::{Namespace, OpId, hash64, mix64};
@@ -192,9 +193,8 @@ impl Call {
             timeout_us: self.time_left_us()?,
             op_id: given_id.or_else(|| (!op.is_read()).then(|| node.op_id())),
             // A client that supplies an ID does not say whether this is its first attempt.
-            fresh: given_id.is_none(),
+            attempt: if given_id.is_some() { Attempt::Unmarked } else { Attempt::First },
             remember: given_id.is_some(),
-            alike: given_id.is_some(),
             ..Request::new(key, op)
         };
         node.as_member().complete(&mut request, &mut terms, self.own);

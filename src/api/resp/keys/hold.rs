@@ -184,7 +184,9 @@ impl<B: Backend> StepExecutor for Hold<'_, B> {
         if is_in_doubt && !request.is_read() {
             request.repeat_after_unknown();
         }
-        request.fresh &= request.is_read();
+        if !request.is_read() {
+            request.mark_as_retry();
+        }
         let second = self.steps.step(request).await;
         if is_in_doubt && second.result.is_err() { first } else { second }
     }

@@ -213,7 +213,7 @@ impl Runner {
             return (declined, Receipt::default());
         };
         let mut request = action_request(key, Action::Bundle(Box::new(Bundle { turn, work })), terms.options);
-        (request.op_id, request.fresh, request.remember) = ((!request.is_read()).then(op_id), true, false);
+        request.op_id = (!request.is_read()).then(op_id);
         let (fallback, hung_up) = (terms.fallback, self.hung_up());
         let (Response { result, receipt }, _) =
             node.submit_terms(request, Terms { fallback, ..Terms::default() }, &hung_up).await;

@@ -94,7 +94,8 @@ impl Routed {
         }
         locks.forfeit(&self.sender.backend, &request.key);
         let timeout_us = request.timeout_us.min(RETRY_WITHIN_US);
-        let mut again = Request { fresh: false, timeout_us, ..request };
+        let mut again = Request { timeout_us, ..request };
+        again.mark_as_retry();
         // A read is in doubt if it has shared a bundle with writes.
         let is_read = again.is_read();
         if is_in_doubt && !is_read {

@@ -176,7 +176,7 @@ impl InFlightRequest {
         // Without a voucher, a write such as `HSETNX` reads rows. The owners may have to correct the expiry that it adopts.
         let gains = self.needs.has_pre_read() && !self.needs.is_relocatable() || self.extra_read.doubts_copy;
         self.needs.seeks_confirmation()
-            || gains && self.takes_voucher() && self.request.fresh && !self.may_lower_level()
+            || gains && self.takes_voucher() && self.request.is_first_attempt() && !self.may_lower_level()
     }
 
     /// Returns true if the request may get a confirmation, or has used one that must be checked again.
@@ -228,7 +228,7 @@ impl Confirmed {
         if !is_current || !read.met(&self.acks) || running.needs.is_read() {
             return Ok(is_current && read.met(&self.acks));
         }
-        let excludes_earlier_attempt = running.request.fresh || self.asked.by == Asker::Retry;
+        let excludes_earlier_attempt = running.request.is_first_attempt() || self.asked.by == Asker::Retry;
         Ok(excludes_earlier_attempt && running.paging.phases <= WRITE_PHASES_MAX && write.met(&self.acks))
     }
 }
@@ -263,7 +263,9 @@ impl Answered {
         match self.question.by {
             // The client may have retried at another node during the wait, and the owners were not asked about that.
             Asker::Unit(_) if running.bundle().is_none() => {
-                running.request.fresh &= running.needs.is_read() || running.is_waited_for(cx);
+                if !running.needs.is_read() && !running.is_waited_for(cx) {
+                    running.request.mark_as_retry();
+                }
             }
             _ => running.confirmation = self.outcome.clone(),
         }
@@ -305,7 +307,7 @@ impl Confirmer {
         let by = match unit {
             Some(id) => Asker::Unit(id),
             None if running.needs.is_read() => Asker::Read,
-            None if running.request.fresh => Asker::Write,
+            None if running.request.is_first_attempt() => Asker::Write,
             None => Asker::Retry,
         };
         let ([needed, write], alone) = (quorums(cx, running), acks_of(cx, &[]));
@@ -347,7 +349,7 @@ impl Confirmer {
     ) -> Result<Confirmation, StoreError> {
         let Origin::Peer { node, .. } = running.origin else { return Ok(Confirmation::Unasked) };
         let Some(acks) = pair_of(cx, running, node) else { return Ok(Confirmation::Unasked) };
-        if !running.request.fresh
+        if !running.request.is_first_attempt()
             || !self.vouchers.is_young(cx, running, theirs, probed_us)
             || !may_confirm(cx, running.partition)?
         {

@@ -33,7 +33,7 @@ impl InFlightRequest {
         self.is_ordered_write(cx)
             && !self.needs.has_pre_read()
             && (!self.needs.replaces() || self.unit.action.is_some())
-            && self.request.fresh
+            && self.request.is_first_attempt()
             && (cx.view.is_owner(self.partition, cx.options.me) || self.unit.action.is_some())
             && cx.view.owner_count() > 1
     }

@@ -87,7 +87,7 @@ impl InFlightRequest {
     }
 
     pub(super) fn own_context(&self, cx: &mut RequestContext) -> Result<Option<Context>, StoreError> {
-        let may_vouch = self.request.fresh
+        let may_vouch = self.request.is_first_attempt()
             && self.undecided.is_none()
             && may_confirm(cx, self.partition)?
             && !self.request.op_id.is_some_and(|op_id| cx.replica.knows_recent(op_id));

@@ -370,7 +370,9 @@ impl Forwarder {
         } else if running.has_expired(cx) {
             return Ok(running.reject_expired(cx));
         }
-        running.request.fresh &= running.is_waited_for(cx);
+        if !running.is_waited_for(cx) {
+            running.request.mark_as_retry();
+        }
         match self.route(cx, &running, &tried)? {
             Some(to) => self.forward(cx, running, to, tried),
             None => Ok(Next::Begin(running)),

@@ -174,7 +174,7 @@ impl InFlightRequest {
 
     /// Returns true if the request goes to the key's first reachable owner, even from another owner.
     pub(in crate::node::coordinator) fn prefers_first_owner(&self, cx: &RequestContext) -> bool {
-        self.needs.prefers_first_owner(self.request.alike)
+        self.needs.prefers_first_owner(self.request.is_unmarked())
             || self.needs.reads_at_first_owner(self.request.consistency.read)
                 && !self.has_max_age()
                 && cx.options.planted != InjectedBug::AnyOwnerReadsStreams

@@ -31,7 +31,7 @@ impl InFlightRequest {
         // One owner's answer cannot settle two attempts.
         self.inquiry.take_if(|it| self.unanswered_forward.is_some() && matches!(**it, Inquiry::Possible(_)));
         (self.unanswered_forward, self.earlier) = (Some(owner), Earlier::Unanswered);
-        self.request.fresh = false;
+        self.request.mark_as_retry();
         if !self.needs.may_run_twice() {
             self.forgo_lower_level();
         }
@@ -91,7 +91,9 @@ impl Forwarder {
         if silent {
             running.note_unanswered(to);
         }
-        running.request.fresh &= running.is_waited_for(cx);
+        if !running.is_waited_for(cx) {
+            running.request.mark_as_retry();
+        }
         // The command of a transaction or script is sent once, and only to the node that granted its lock.
         if running.lock_id().is_some() {
             let (node, mutation) = (cx.view.name_of(to).to_string(), silent && !running.needs.is_read());

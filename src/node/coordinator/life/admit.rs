@@ -180,15 +180,18 @@ impl Lifecycle {
         };
         let earlier = match request.take_unknown_attempt() {
             true => Earlier::Unanswered,
-            false if request.fresh => Earlier::None,
+            false if request.is_first_attempt() => Earlier::None,
             false => Earlier::Possible,
         };
         // A request that cannot be retried elsewhere stays a first attempt however long it was queued. Otherwise an
         // overloaded node would search for earlier attempts of every queued request, and fall further behind.
         let fresh_ms = FRESH_MAX_MS.min(request.timeout_us / 2_000);
-        request.fresh &= matches!(origin, Origin::Door { sole: true, .. })
+        let may_stay_first = matches!(origin, Origin::Door { sole: true, .. })
             || lease.is_exclusive
             || request.op_id.is_none_or(|op_id| op_id.wall_ms().abs_diff(cx.now.wall_ms) <= fresh_ms);
+        if !may_stay_first {
+            request.mark_as_retry();
+        }
         let abandoned_us = remaining_us.map_or(u64::MAX, |remaining_us| cx.now.mono_us + remaining_us);
         if is_plain
             && earlier == Earlier::None
@@ -263,7 +266,7 @@ impl Lifecycle {
         // The other owners may have dropped the IDs before this node's watermark, even if its clock has since been set back.
         let promised =
             || cx.replica.loaded(cx.view.partition_of(&request.key.bytes)).map(|state| state.promised.wall_ms());
-        if !request.fresh && request.remember {
+        if !request.is_first_attempt() && request.remember {
             check_op_id(options, request, promised().unwrap_or(0).max(cx.now.wall_ms))?;
         }
         let under_way = cx.requests.count() + cx.light_writes.count() + self.confirmer.rounds().count();

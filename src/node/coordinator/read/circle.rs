@@ -36,7 +36,7 @@ pub(super) fn seek_missed_string(
         && view.owners(partition).chain(view.stand_ins(partition)).all(|node| cx.hears(node) && !is_slow(node));
     if has_free_tombstone
         || !can_read_circle
-        || !running.request.fresh
+        || !running.request.is_first_attempt()
         || running.request.consistency.read == Level::LocalQuorum
         || running.is_weak_deletion(cx, reads.quorum.needed().into())
     {

@@ -119,7 +119,7 @@ pub(in crate::node::coordinator) fn prepare_write(
             return Ok(Next::Restart(running, Restart::CheckType));
         }
     }
-    let is_sure = running.request.fresh && running.receipt.disagreed.is_empty();
+    let is_sure = running.request.is_first_attempt() && running.receipt.disagreed.is_empty();
     let surplus = if is_sure { MissedRemovals::default() } else { MissedRemovals::new(&held, &object) };
     if owner && held.len() > 1 && running.needs.handling == Handling::Increments {
         link_own_copies(cx, running.partition, &mut object)?;

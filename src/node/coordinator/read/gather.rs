@@ -69,12 +69,16 @@ pub(in crate::node::coordinator) fn start_reading(
         true => Purpose::Read,
         false if needs_rows || demand.is_some() => Purpose::PreRead,
         // A search for an anchor gives up early, and a copy in doubt would then start the key anew without its TTL.
-        false if running.extra_read.for_anchor && running.extra_read.doubts_copy && request.fresh => Purpose::Order,
+        false if running.extra_read.for_anchor && running.extra_read.doubts_copy && request.is_first_attempt() => {
+            Purpose::Order
+        }
         false if running.extra_read.for_anchor && (asks_beside || running.extra_read.numeric_recheck) => {
             Purpose::Anchor
         }
         false if asks_beside || running.extra_read.numeric_recheck => Purpose::Recheck,
-        false if needs_order(cx, &running) || running.extra_read.doubts_copy && request.fresh => Purpose::Order,
+        false if needs_order(cx, &running) || running.extra_read.doubts_copy && request.is_first_attempt() => {
+            Purpose::Order
+        }
         false => Purpose::Write,
     };
     if purpose == Purpose::Order {
@@ -84,7 +88,7 @@ pub(in crate::node::coordinator) fn start_reading(
         running.skips_key_lock = true;
     }
     let ReadPlan { asks_others, finds_prior_attempt, is_best_effort, meets_all_writes } =
-        ReadPlan::new(purpose, request.fresh, || {
+        ReadPlan::new(purpose, request.is_first_attempt(), || {
             let members = owners(cx.view, partition);
             let (count, write) = (members.len(), Quorum::write(&request.consistency, members, running.zone(cx)));
             Counts { owners: count, read: quorum.needed().into(), write: write.least().into() }
@@ -139,7 +143,7 @@ pub(in crate::node::coordinator) fn start_reading(
         && running.needs.handling == Handling::DeletesAll
         && has_too_many_entries(cx, &request.key, running.removal_budget(cx))?
     {
-        if request.fresh && !request.op_id.is_some_and(|op_id| cx.replica.knows_recent(op_id)) {
+        if request.is_first_attempt() && !request.op_id.is_some_and(|op_id| cx.replica.knows_recent(op_id)) {
             return Ok(Next::Finish(running, Err(too_many_entries(cx))));
         }
         // An earlier attempt may have deleted the key before it was filled again. If no replica knows of such an
@@ -308,7 +312,7 @@ pub(in crate::node::coordinator) fn ask(
     // The timer of an optional read ends it, so a faster owner that it has not asked is no reason to hurry.
     let others = unasked_owners(cx, running.partition, &reads).into_iter().filter(|_| !reads.best_effort);
     let hedge = cx.peers.hedge_us(reads.awaited(), others);
-    if reads.find_prior_attempt && !reads.hedged && !running.request.fresh {
+    if reads.find_prior_attempt && !reads.hedged && !running.request.is_first_attempt() {
         // The search ends at the hedge delay, so waiting for these owners would gain nothing.
         let owners = reads.awaited().filter(|node| matches!(reads.asked.get(*node), Some(None)));
         let too_slow: Vec<NodeId> = owners.filter(|node| cx.peers.round_trip_us(*node) > hedge).collect();
@@ -533,7 +537,7 @@ pub(in crate::node::coordinator) fn take_reading(
         // Handle this like a key that is too large on the local replica.
         Err(Refusal::TooLarge { .. })
             if running.needs.handling == Handling::DeletesAll
-                && !running.request.fresh
+                && !running.request.is_first_attempt()
                 && running.paging.reach != Reach::Rest =>
         {
             return Ok(Next::Restart(running, Restart::ReadMore(Reach::Rest)));
@@ -576,7 +580,7 @@ pub(in crate::node::coordinator) fn ask_or_wait(
     if reads.reread.is_waiting() {
         return Ok(running.wait_in(Stage::Reading(reads), ticket));
     }
-    if reads.find_prior_attempt && running.request.fresh && reads.hedged && reads.is_met() {
+    if reads.find_prior_attempt && running.request.is_first_attempt() && reads.hedged && reads.is_met() {
         let wait_us = running.last_owner_wait_us(0).min(running.remaining_us(cx) / 2);
         running.wake_us = running.wake_us.min(cx.now.mono_us + wait_us);
     }
@@ -617,9 +621,8 @@ pub(in crate::node::coordinator) fn next_check_us(
 /// retry would then acknowledge `b`, although `a` still wins.
 #[inline]
 fn needs_order(cx: &RequestContext, running: &InFlightRequest) -> bool {
-    let Request { consistency, fresh, .. } = &running.request;
-    consistency.owners_only
-        && *fresh
+    running.request.consistency.owners_only
+        && running.request.is_first_attempt()
         && !running.is_sole()
         && running.needs.is_last_writer_wins()
         && running.writes_to_majority(cx)
@@ -629,7 +632,7 @@ fn needs_order(cx: &RequestContext, running: &InFlightRequest) -> bool {
 /// script also reads because it acts on the reply.
 fn reads_only_for_reply(cx: &RequestContext, running: &InFlightRequest, reads: &ReadPhase) -> bool {
     running.extra_read.doubts_copy
-        && running.request.fresh
+        && running.request.is_first_attempt()
         && !matches!(running.extra_read.state, ExtraReadState::Reading(_))
         && running.unit.action.is_none()
         && !running.extra_read.numeric_recheck
@@ -721,8 +724,8 @@ pub(in crate::node::coordinator) fn can_skip_read_phase(
     request: &Request,
     needs: Needs,
 ) -> Result<bool, StoreError> {
-    let Request { key, op_id, fresh, .. } = request;
-    if !fresh || !needs.replaces() || needs.has_pre_read() {
+    let Request { key, op_id, .. } = request;
+    if !request.is_first_attempt() || !needs.replaces() || needs.has_pre_read() {
         return Ok(false);
     }
     // Loading the partition state also loads its recent operation IDs.

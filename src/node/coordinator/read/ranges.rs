@@ -42,7 +42,7 @@ impl InFlightRequest {
     ///
     /// A repeated write has no budget. Its first attempt may still run, and would not recognize the steps as its retry.
     pub(super) fn removal_budget(&self, cx: &RequestContext) -> Option<usize> {
-        let may_split = self.request.step_role == Some(StepRole::Whole) && self.request.fresh
+        let may_split = self.request.step_role == Some(StepRole::Whole) && self.request.is_first_attempt()
             || self.unit.part == Part::Tried && !self.needs.is_read();
         let applies = may_split
             && cx.replica.incarnation != Incarnation::SERIAL
@@ -51,7 +51,7 @@ impl InFlightRequest {
     }
 
     pub(in crate::node::coordinator) fn is_repeated_removal(&self) -> bool {
-        self.request.step_role == Some(StepRole::Whole) && !self.request.fresh
+        self.request.step_role == Some(StepRole::Whole) && !self.request.is_first_attempt()
     }
 }
 

@@ -46,7 +46,7 @@ pub(in crate::node::coordinator) fn wake_reads(
         return Ok(Next::Decide(running, reads));
     }
     // A first attempt seeks a missed string, and would pay a round trip for giving up before its quorum.
-    reads.find_prior_attempt &= running.request.fresh;
+    reads.find_prior_attempt &= running.request.is_first_attempt();
     cx.stats.add("hedges_total", u64::from(!reads.hedged));
     reads.hedged = true;
     if mark_overdue(cx, &running, &mut reads) {

@@ -74,13 +74,13 @@ impl InFlightRequest {
     /// Returns true if the sender, a native client or another node, has sent this write before. A write with a client-chosen ID
     /// does not show that.
     pub(in crate::node::coordinator) fn is_repeated_by_sender(&self) -> bool {
-        self.earlier == Earlier::Possible && !self.request.alike
+        self.earlier == Earlier::Possible && !self.request.is_unmarked()
     }
 
     /// Returns the operation ID if another coordinator may run the write too, and a marker then decides between them.
     fn supersedable(&self, cx: &RequestContext) -> Option<OpId> {
         let is_only_attempt =
-            self.is_sole() && self.request.fresh && !self.request.remember && self.unit.action.is_none();
+            self.is_sole() && self.request.is_first_attempt() && !self.request.remember && self.unit.action.is_none();
         let may_have_marker = !is_only_attempt && cx.options.planted != InjectedBug::AttemptsAllKept;
         self.request.op_id.filter(|_| may_have_marker && self.operation().rerun() == Rerun::Supersedes)
     }
@@ -137,7 +137,7 @@ pub(in crate::node::coordinator) fn marker(
     // An existing marker would supersede this attempt, so it is replaced in any case.
     if object.winner(operation).is_none() {
         let count = object.markers().filter(|(_, marker)| marker.at_ms >= Some(cx.now.wall_ms)).count();
-        if is_clients && (request.alike && is_alone || count >= CLIENT_MARKERS_MAX) {
+        if is_clients && (request.is_unmarked() && is_alone || count >= CLIENT_MARKERS_MAX) {
             return Ok(None);
         } else if count >= MARKERS_MAX {
             return Err(RequestError::AttemptUnknown);

@@ -168,10 +168,11 @@ pub(in crate::node::coordinator) fn pass_earlier_attempt(
 
     // Even a request that claims to be a first attempt may have been forwarded twice.
     let mut known = merged.op_known.take();
-    if cx.replica.knows_recent(op_id) || !running.request.fresh {
+    if cx.replica.knows_recent(op_id) || !running.request.is_first_attempt() {
         let here = cx.replica.earlier_attempt(cx.overlay, running.partition, op_id, owner)?;
         // A future owner copies IDs, but its rows are not among those read. Without log entries, it would replicate nothing.
-        let is_unread = !owner && !running.request.fresh && cx.view.is_holder(running.partition, cx.options.me);
+        let is_unread =
+            !owner && !running.request.is_first_attempt() && cx.view.is_holder(running.partition, cx.options.me);
         if let Some(rows) = here.filter(|rows| !(is_unread && rows.is_empty())) {
             known.get_or_insert_default().hear(cx.options.me, rows);
         }

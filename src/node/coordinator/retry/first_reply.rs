@@ -104,10 +104,10 @@ impl InFlightRequest {
     #[inline]
     pub(in crate::node::coordinator) fn reply_keeping(&self, cx: &RequestContext) -> Option<Keeping> {
         let request = &self.request;
-        let is_only_attempt = self.is_sole() && request.fresh;
+        let is_only_attempt = self.is_sole() && request.is_first_attempt();
         let keeping = if self.has_one_possible_reply() {
             // Only a row shows that a client has used the ID before, for another write.
-            (request.remember && !request.fresh).then_some(Keeping::Checked)?
+            (request.remember && !request.is_first_attempt()).then_some(Keeping::Checked)?
         } else if request.remember
             || self.needs.handling == Handling::HandsOut && self.lock_id().is_none() && !is_only_attempt
         {

@@ -162,7 +162,7 @@ impl Units {
         }
         // The driver of a transaction repeats its commands only after the lease or the whole timeout.
         let is_early = cx.now.mono_us.saturating_sub(running.started_us) < running.request.timeout_us / 4;
-        let may_run = running.request.fresh
+        let may_run = running.request.is_first_attempt()
             && (running.is_sole() || is_early)
             && running.undecided.is_none()
             && running.bounded.is_none()

@@ -779,7 +779,9 @@ impl Units {
         }
         next.unit.has_started = true;
         // The client may have retried at another node during the wait.
-        next.request.fresh &= next.needs.is_read() || next.is_waited_for(cx);
+        if !next.needs.is_read() && !next.is_waited_for(cx) {
+            next.request.mark_as_retry();
+        }
         Ok(Next::Begin(next))
     }
 }

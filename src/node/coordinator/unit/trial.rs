@@ -265,7 +265,7 @@ impl Trial<'_> {
         }
         self.string_bytes += if op.operation().needs().replaces() { op.payload_bytes() } else { 0 };
         let Request { consistency, timeout_us, .. } = bundle.request;
-        let request = Request { consistency, timeout_us, op_id, fresh: true, remember, ..Request::new(key, op) };
+        let request = Request { consistency, timeout_us, op_id, remember, ..Request::new(key, op) };
         let response = match self.start(cx, request).map_err(Stop::Failed)?.ok_or(NOT_NOW)? {
             Done::Answered(response) => self.take_response(cx, response)?,
             Done::Stored(write) => self.take_write(index, write)?,

@@ -160,7 +160,7 @@ pub(in crate::node::coordinator) fn plan_write(
     let counts_on = owner && cx.replica.holds_its_own(cx.overlay, running.partition)?;
     let promised = cx.replica.state(cx.overlay, running.partition)?.promised;
     // Operation IDs below the GC watermark may be forgotten, which matters only for a retry.
-    let aged_ms = if request.fresh { wall_ms } else { wall_ms.max(as_of.floor.wall_ms()) };
+    let aged_ms = if request.is_first_attempt() { wall_ms } else { wall_ms.max(as_of.floor.wall_ms()) };
     if let Err(error) = check_op_id(cx.options, request, aged_ms) {
         return Ok(WriteDecision::Refuse(error));
     }
@@ -226,7 +226,7 @@ pub(in crate::node::coordinator) fn plan_write(
     }
     // The probe took so long that the client may have retried elsewhere and issued a later write.
     if (running.extra_read.for_anchor || running.extra_read.doubts_copy && running.confirmed.is_none())
-        && request.fresh
+        && request.is_first_attempt()
         && !running.is_waited_for(cx)
     {
         return Ok(WriteDecision::Restart(Restart::TreatAsRetry));
@@ -273,7 +273,7 @@ pub(in crate::node::coordinator) fn plan_write(
         wall_ms,
         siblings_max: cx.options.siblings_max,
         op_id: request.op_id,
-        fresh: request.fresh || cx.options.planted == InjectedBug::RetriesCountedAgain,
+        fresh: request.is_first_attempt() || cx.options.planted == InjectedBug::RetriesCountedAgain,
         counts_alone: running.counts_alone(cx),
         counts_on,
         planted: cx.options.planted,
@@ -346,7 +346,7 @@ pub(in crate::node::coordinator) fn plan_write(
     let needs_fsync =
         running.request.consistency.durable.is_some() && cx.options.planted != InjectedBug::UnchangedWritesSkipLevel;
     let situation = Situation {
-        is_first_attempt: running.request.fresh,
+        is_first_attempt: running.request.is_first_attempt(),
         meets_level: running.receipt.disagreed.is_empty() && !needs_fsync,
         may_recheck: !needs.has_pre_read() && !running.extra_read.numeric_recheck,
     };
@@ -386,8 +386,8 @@ fn replicate_existing(
         running.uncounted = running.unheard_owners(cx);
     }
     // A transaction that repeats its commands must know which of them have certainly run before, and which change nothing now.
-    running.receipt.duplicate = !running.request.fresh && running.unit.action.is_none();
-    running.receipt.unchanged |= !running.request.fresh && running.unit.action.is_some();
+    running.receipt.duplicate = !running.request.is_first_attempt() && running.unit.action.is_none();
+    running.receipt.unchanged |= !running.request.is_first_attempt() && running.unit.action.is_some();
     Ok(Next::Stored(StoredWrite { running, reply, change: Change::None(payload) }))
 }
 

@@ -490,7 +490,7 @@ fn relocate_write(
         wall_ms: cx.now.wall_ms,
         siblings_max: u64::MAX,
         op_id: request.op_id,
-        fresh: request.fresh,
+        fresh: request.is_first_attempt(),
         counts_alone: running.counts_alone(cx),
         counts_on: cx.replica.holds_its_own(cx.overlay, running.partition)?,
         planted: cx.options.planted,

@@ -43,7 +43,7 @@ impl InFlightRequest {
 
     /// Returns how long a pre-read of every owner waits for those that its quorum does not need.
     pub(in crate::node::coordinator) fn last_owner_wait_us(&self, hedge_us: u64) -> u64 {
-        if self.request.fresh { hedge_us.max(LAST_OWNER_WAIT_US) } else { hedge_us }
+        if self.request.is_first_attempt() { hedge_us.max(LAST_OWNER_WAIT_US) } else { hedge_us }
     }
 
     /// Returns true if the pre-read of a `DEL` may have missed an acknowledged string.

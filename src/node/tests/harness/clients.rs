@@ -1,5 +1,6 @@
 //! The requests of a native client, which may retry an operation at another node.
 
+use crate::data::attempt::Attempt;
 use crate::data::consistency::Level;
 use crate::data::op::RequestError;
 use crate::node::tests::*;
@@ -26,14 +27,18 @@ impl Cluster {
 
     /// Sends one attempt of an operation. `fresh` marks the first attempt.
     pub fn post_attempt(&mut self, node: usize, op: Op, op_id: OpId, fresh: bool) -> RequestTicket {
-        self.post(node, Request { op_id: Some(op_id), fresh, ..self.first_attempt("k", op) }, false)
+        self.post(
+            node,
+            Request { op_id: Some(op_id), attempt: Attempt::marked(fresh), ..self.first_attempt("k", op) },
+            false,
+        )
     }
 
     /// Sends a request with a client-chosen operation ID, without marking it as the first attempt.
     pub fn post_with_id(&mut self, node: usize, level: Level, op: Op, op_id: OpId) -> RequestTicket {
         let consistency = Consistency { read: level, write: level, ..Consistency::default() };
         let request = Request { op_id: Some(op_id), consistency, ..self.first_attempt("k", op) };
-        self.post(node, Request { fresh: false, remember: true, alike: true, ..request }, false)
+        self.post(node, Request { attempt: Attempt::Unmarked, remember: true, ..request }, false)
     }
 
     /// Sends a request at level `one` whose operation ID is half a second old, as if it had waited in a queue.

@@ -1,5 +1,6 @@
 //! Requests whose messages stay in `Cluster::in_flight` until the test delivers, reorders or drops them.
 
+use crate::data::attempt::Attempt;
 use crate::data::consistency::Level;
 use crate::data::op::RequestError;
 use crate::node::tests::*;
@@ -81,7 +82,8 @@ impl Cluster {
         // With one zone the two levels need the same replies, but `LocalQuorum` does not forward additions.
         let write = if level == Level::Quorum { Level::LocalQuorum } else { level };
         let consistency = Consistency { read, write, ..first.consistency };
-        let request = Request { op_id: Some(op_id), fresh: first_try.is_none(), consistency, ..first };
+        let request =
+            Request { op_id: Some(op_id), attempt: Attempt::marked(first_try.is_none()), consistency, ..first };
         if node == 0 || !matches!(request.op, Op::Delete | Op::SetRemove { .. } | Op::HashRemove { .. }) {
             return (self.post(node, request, false), op_id);
         }

@@ -8,6 +8,7 @@ use proptest::test_runner::TestCaseError;
 use super::model::Model;
 use super::ops::{add, dice, expire_at, increment, set};
 use super::{Cluster, Envelope};
+use crate::data::attempt::Attempt;
 use crate::data::consistency::Level;
 use crate::data::decimal::Decimal;
 use crate::data::id::OpId;
@@ -59,7 +60,7 @@ fn a_stalled_coordinator_reads_pending_replies_before_timing_out() {
 fn a_delayed_first_attempt_does_not_overwrite_the_next_write() {
     let write = |value: &str, wall_ms: u64, fresh: bool| {
         let op_id = Some(OpId::new(wall_ms, [value.as_bytes()[0]; 10]));
-        Request { op_id, fresh, ..Request::new(Key::new("k"), set(value)) }
+        Request { op_id, attempt: Attempt::marked(fresh), ..Request::new(Key::new("k"), set(value)) }
     };
     // `ask` runs until only the messages that `holds` selects are left.
     let ask = |cluster: &mut Cluster, at: usize, request: Request, holds: &dyn Fn(&Envelope) -> bool| {
