@@ -12,6 +12,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::forward::Extra;
+use super::indexed::group::Lookup;
+use super::indexed::holdings::Survey;
+use super::indexed::stretch::Stretch;
+use super::indexed::window::Window;
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::context::Context;
 use crate::data::failure::Busy;
@@ -46,9 +50,9 @@ pub enum Body {
     },
     /// The reply to `Replicate`, or to a `Repair` that has a ticket.
     ReplicateAck { ticket: Ticket, result: Result<Kept, Refusal> },
-    /// Asks a replica for the rows of `key` within `scope`. If they match the coordinator's `digest`, the replica
-    /// replies [`Rows::Same`]. If `op_id` is set, the replica also reports whether it has applied that operation.
-    Read { ticket: Ticket, key: Key, scope: Scope, digest: Option<u128>, op_id: Option<OpId> },
+    /// Asks a replica for the rows of `key` within `scope`. Without a `shortcut`, the replica sends them all. If `op_id` is set,
+    /// the replica also reports whether it has applied that operation.
+    Read { ticket: Ticket, key: Key, scope: Scope, shortcut: Option<Shortcut>, op_id: Option<OpId> },
     /// The reply to `Read`.
     ReadReply { ticket: Ticket, result: Result<Reading, Refusal> },
     /// Asks an owner of the partition to coordinate a client's request.
@@ -372,7 +376,8 @@ pub enum Role {
 }
 
 /// The subset of a key's rows that a read covers. Every scope includes the key's expiry rows.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[allow(private_interfaces, reason = "only the engine reads through an index")]
 pub enum Scope {
     /// The string's register and increments.
     Text,
@@ -395,15 +400,30 @@ pub enum Scope {
     Everything,
     /// Every row except set members and hash fields.
     Rest,
+    /// A range of a sorted set.
+    Window(Box<Window>),
+    /// A part of a list or a stream.
+    Stretch(Box<Stretch>),
+    /// The new or pending entries of a consumer group.
+    Lookup(Box<Lookup>),
+    /// The pending entries of a consumer group, by consumer.
+    Survey(Box<Survey>),
 }
 
 impl Scope {
+    /// Returns true for a read through an index, which does not name its rows.
+    #[inline]
+    pub(crate) fn is_indexed(&self) -> bool {
+        matches!(self, Scope::Window(_) | Scope::Stretch(_) | Scope::Lookup(_) | Scope::Survey(_))
+    }
+
     /// Returns true if the scope includes the row at `path`, ignoring its limits on the number of rows.
     pub fn covers(&self, path: &Path) -> bool {
         match self {
             Scope::Everything | Scope::Glance => true,
             _ if path.component == Component::Deadline => true,
             Scope::Text => matches!(path.component, Component::Register | Component::Counter | Component::Retry),
+            Scope::Window(_) | Scope::Stretch(_) | Scope::Lookup(_) | Scope::Survey(_) => false,
             Scope::Flag => path.component == Component::Flag,
             Scope::Siblings => path.component == Component::Sibling,
             Scope::Members(members) => path.component == Component::Member && members.contains(&path.member),
@@ -494,6 +514,15 @@ pub const PAGE_BYTES: usize = 1 << 20;
 /// The number of rows of each component, other than expiry rows, that [`Scope::Glance`] reads. A component that returns
 /// fewer rows is complete.
 pub const GLANCE: usize = 64;
+
+/// A way in which an owner may shorten its reply to a read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Shortcut {
+    /// The owner replies [`Rows::Same`] if its rows have this digest.
+    Digest(u128),
+    /// The owner leaves out the garbage of a cluttered key, as of the coordinator's time `wall_ms`.
+    Abridged { omits_expired: bool, wall_ms: u64 },
+}
 
 /// A replica's reply to a read.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

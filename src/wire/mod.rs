@@ -22,6 +22,7 @@ pub(crate) mod forward;
 pub(crate) mod forwarding;
 pub mod frame;
 pub(crate) mod increments;
+pub(crate) mod indexed;
 pub(crate) mod interest;
 pub(crate) mod joined;
 pub(crate) mod levels;

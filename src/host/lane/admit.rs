@@ -602,7 +602,7 @@ impl Lane {
 fn peer_read(message: &Message) -> Option<(Ticket, u64)> {
     match message.body()? {
         Body::Forward { ticket, request, .. } => Some((*ticket, request_fingerprint(request)?)),
-        Body::Read { ticket, key, scope, digest: None, .. } => {
+        Body::Read { ticket, key, scope, shortcut: None, .. } => {
             Some((*ticket, fingerprint(key, (true, discriminant(scope)))))
         }
         _ => None,

@@ -30,11 +30,6 @@ use crate::data::op::Key;
 use crate::data::path::{Component, Path, field_prefix, key_prefix, lookup_key, place_start, row_key};
 use crate::data::row::{Register, Row};
 use crate::storage::{Extent, Space, StoreError};
-use crate::wire::carriers::group::Lookup;
-use crate::wire::carriers::holdings::Survey;
-use crate::wire::carriers::is_indexed;
-use crate::wire::carriers::scope::Window;
-use crate::wire::carriers::stretch::Stretch;
 use crate::wire::codec;
 use crate::wire::message::{GLANCE, PAGE_BYTES, Scope, row_bytes};
 
@@ -108,17 +103,8 @@ impl Replica {
 
     /// Returns the rows of `key` that `scope` covers, sorted by path.
     pub fn read(&mut self, overlay: &Overlay, key: &Key, scope: &Scope) -> Result<Vec<(Path, Row)>, StoreError> {
-        if let Some(window) = Window::of(scope) {
-            return self.read_window(overlay, key, &window, None);
-        }
-        if let Some(stretch) = Stretch::of(scope) {
-            return self.read_stretch(overlay, key, &stretch, None);
-        }
-        if let Some(lookup) = Lookup::of(scope) {
-            return self.read_lookup(overlay, key, lookup, None);
-        }
-        if let Some(survey) = Survey::of(scope) {
-            return self.read_holdings(overlay, key, &survey, None);
+        if scope.is_indexed() {
+            return self.read_indexed(overlay, key, scope, None);
         }
         let partition = self.partition_of(key);
         let prefix = key_prefix(partition, key);
@@ -198,17 +184,8 @@ impl Replica {
         scope: &Scope,
         how: Abridgement,
     ) -> Result<Vec<(Path, Row)>, StoreError> {
-        if let Some(window) = Window::of(scope) {
-            return self.read_window(overlay, key, &window, Some(how));
-        }
-        if let Some(stretch) = Stretch::of(scope) {
-            return self.read_stretch(overlay, key, &stretch, Some(how));
-        }
-        if let Some(lookup) = Lookup::of(scope) {
-            return self.read_lookup(overlay, key, lookup, Some(how));
-        }
-        if let Some(survey) = Survey::of(scope) {
-            return self.read_holdings(overlay, key, &survey, Some(how));
+        if scope.is_indexed() {
+            return self.read_indexed(overlay, key, scope, Some(how));
         }
         let partition = self.partition_of(key);
         let prefix = key_prefix(partition, key);
@@ -221,6 +198,22 @@ impl Replica {
         let mut rows = Vec::from_iter(rows);
         scope.cut(&mut rows);
         Ok(rows)
+    }
+
+    fn read_indexed(
+        &mut self,
+        overlay: &Overlay,
+        key: &Key,
+        scope: &Scope,
+        how: Option<Abridgement>,
+    ) -> Result<Vec<(Path, Row)>, StoreError> {
+        match scope {
+            Scope::Window(window) => self.read_window(overlay, key, window, how),
+            Scope::Stretch(stretch) => self.read_stretch(overlay, key, stretch, how),
+            Scope::Lookup(lookup) => self.read_lookup(overlay, key, (**lookup).clone(), how),
+            Scope::Survey(survey) => self.read_holdings(overlay, key, survey, how),
+            _ => unreachable!("the scope names its rows"),
+        }
     }
 
     /// Adds the garbage on which `rows` depend: the tallies that may contain their retried increments, and their rules.
@@ -332,6 +325,9 @@ impl Replica {
                     }
                 }
             }
+            Scope::Window(_) | Scope::Stretch(_) | Scope::Lookup(_) | Scope::Survey(_) => {
+                unreachable!("an index selects these rows")
+            }
             Scope::Page { of, from, upto, limit } => {
                 deadlines(overlay, skips, prefix, mask, &mut rows)?;
                 for component in of.components().iter().filter(|component| mask.has_any(&[**component])) {
@@ -414,7 +410,7 @@ impl Replica {
     /// Returns the digest of the rows in `scope`, computed from the cache. `None` means that the cache cannot answer.
     pub fn held_digest(&self, overlay: &Overlay, key: &Key, scope: &Scope) -> Option<u128> {
         // The end of a page depends on its rows, so neither a page nor a window can be selected by path alone.
-        if matches!(scope, Scope::Page { .. }) || is_indexed(scope) {
+        if matches!(scope, Scope::Page { .. }) || scope.is_indexed() {
             return None;
         }
         let prefix = key_prefix(self.partition_of(key), key);

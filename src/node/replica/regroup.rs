@@ -23,7 +23,7 @@ use crate::data::provenance::Written;
 use crate::data::row::{Generation, Put, Row};
 use crate::node::injected_bugs::InjectedBug;
 use crate::storage::{Space, StoreError};
-use crate::wire::{carriers, codec};
+use crate::wire::{codec, indexed};
 
 /// What the current delta or page leaves to do, by row-key prefix.
 #[derive(Default)]
@@ -39,7 +39,7 @@ struct Pending {
 impl Replica {
     /// Returns the generations that a read with the list `expired` skips, given the key's `rules`.
     pub(super) fn skipped(&self, expired: &[Generation], rules: &Object) -> Vec<Generation> {
-        carriers::expired::decode(expired, rules)
+        indexed::expired::decode(expired, rules)
     }
 
     /// Notes that an expiry row or a marker changes. `versions` holds the row before and after.

@@ -16,11 +16,12 @@ use crate::node::replica::{Overlay, Replica};
 use crate::node::replies::{REPLIES, ReplyRow};
 use crate::node::scrub::scrubber::read_once;
 use crate::storage::StoreError;
-use crate::wire::carriers::abridged;
 use crate::wire::codec;
 use crate::wire::control::{HandoverBody, HandoverMessage};
 use crate::wire::increments::Increments;
-use crate::wire::message::{Body, Fence, Kept, LogRow, PeerMessage, Reading, Refusal, RepairRow, Role, Rows, Scope};
+use crate::wire::message::{
+    Body, Fence, Kept, LogRow, PeerMessage, Reading, Refusal, RepairRow, Role, Rows, Scope, Shortcut,
+};
 use crate::wire::row_digests::SyncPage;
 
 use super::{Background, Shard, reply};
@@ -37,9 +38,9 @@ struct RepairRows {
     sync: bool,
 }
 
-/// Returns what a coordinator asks an owner to leave out, if it has sent that in place of a digest.
-pub(super) fn requested_abridgement(digest: Option<u128>) -> Option<Abridgement> {
-    let (omits_expired, wall_ms) = abridged::decode(digest?)?;
+/// Returns what a coordinator asks an owner to leave out.
+pub(super) fn requested_abridgement(shortcut: Option<Shortcut>) -> Option<Abridgement> {
+    let Shortcut::Abridged { omits_expired, wall_ms } = shortcut? else { return None };
     Some((if omits_expired { Omit::Expired } else { Omit::Removed }, wall_ms))
 }
 
@@ -137,11 +138,11 @@ impl Shard {
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
                 coordinator.take_write_ack(&mut cx, from, ticket, result)?;
             }
-            Body::Read { ticket, key, scope, digest, op_id } => {
+            Body::Read { ticket, key, scope, shortcut, op_id } => {
                 if let Some(op_id) = op_id {
                     self.coordinator.lifecycle.retries.note_foreign_attempt(op_id, now.mono_us);
                 }
-                let result = Ok(self.serve_read(partition, key, scope, digest, op_id, overlay)?);
+                let result = Ok(self.serve_read(partition, key, scope, shortcut, op_id, overlay)?);
                 reply(out, from, partition, Body::ReadReply { ticket, result });
             }
             Body::ReadReply { ticket, result } => {
@@ -374,15 +375,15 @@ impl Shard {
         Ok(Ok(Kept { fsynced: false, newer: taken.newer, strays, counted }))
     }
 
-    /// Answers a coordinator's read. An owner returns its rows, or `Rows::Same` if they match the coordinator's digest
-    /// `theirs`. A fallback node returns its hints for the key, or else the recorded reply that the key stands for. If `op_id` is set, the
+    /// Answers a coordinator's read. An owner returns its rows, or `Rows::Same` if they match the digest in
+    /// `shortcut`. A fallback node returns its hints for the key, or else the recorded reply that the key stands for. If `op_id` is set, the
     /// reply also reports whether this node already knows that operation.
     fn serve_read(
         &mut self,
         partition: Partition,
         key: Key,
         scope: Scope,
-        theirs: Option<u128>,
+        shortcut: Option<Shortcut>,
         op_id: Option<OpId>,
         overlay: &mut Overlay,
     ) -> Result<Reading, StoreError> {
@@ -397,11 +398,12 @@ impl Shard {
             None => None,
         };
         let rows = if owner {
+            let theirs = if let Some(Shortcut::Digest(digest)) = shortcut { Some(digest) } else { None };
             if theirs.is_some() && theirs == self.replica.held_digest(overlay, &key, &scope) {
                 self.replica.objects.count_hit();
                 Rows::Same
             } else {
-                let object = Object::new(match requested_abridgement(theirs) {
+                let object = Object::new(match requested_abridgement(shortcut) {
                     Some(how) => self.replica.read_abridged(overlay, &key, &scope, how)?,
                     None => self.replica.read(overlay, &key, &scope)?,
                 });

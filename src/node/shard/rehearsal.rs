@@ -131,8 +131,8 @@ impl Shard {
             Body::Compare { from, .. } => overlay.expect([piece_extent(partition, from)]),
             Body::SyncPull { after } => overlay.expect([Replica::page_extent(partition, after.as_ref(), sync_bytes)]),
             Body::SyncPage { after, .. } => overlay.expect([compared_extent(partition, after.as_ref(), sync_bytes)]),
-            Body::Read { key, scope, digest, op_id, .. } => {
-                replica.rehearse_read(overlay, (key, scope), requested_abridgement(*digest), *op_id)
+            Body::Read { key, scope, shortcut, op_id, .. } => {
+                replica.rehearse_read(overlay, (key, scope), requested_abridgement(*shortcut), *op_id)
             }
             Body::Replicate { delta, .. } => replica.rehearse_delta(overlay, delta),
             Body::Repair { key, rows, .. } => replica.rehearse_changes(overlay, key, rows.iter().map(|row| &row.path)),

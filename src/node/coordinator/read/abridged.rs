@@ -20,7 +20,6 @@ use crate::node::replica::garbage::{Abridgement, Omit, may_be_omitted};
 use crate::node::types::generation::named_by;
 use crate::node::types::needs::Handling;
 use crate::storage::StoreError;
-use crate::wire::carriers;
 use crate::wire::message::Scope;
 
 /// A write reads all rows if the other owners lack more dots than this.
@@ -113,7 +112,7 @@ pub(super) fn reconcile(
         local.held.rows = read(cx, running, scope)?;
     }
     // A walk compares the entries that an index has selected in its own way.
-    let is_indexed = carriers::is_indexed(scope);
+    let is_indexed = scope.is_indexed();
     let is_supplied =
         |path: &Path| if is_indexed { path.component == Component::Deadline } else { may_be_omitted(path.component) };
     let listed = replies.values().flat_map(|reply| reply.rows.keys()).chain(&unshared).filter(|path| is_supplied(path));

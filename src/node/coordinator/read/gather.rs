@@ -34,8 +34,7 @@ use crate::node::session::Demand;
 use crate::node::types::facts::Reach;
 use crate::node::types::needs::{Handling, Needs};
 use crate::storage::StoreError;
-use crate::wire::carriers;
-use crate::wire::message::{Body, Reading, Refusal, Rows, Ticket};
+use crate::wire::message::{Body, Reading, Refusal, Rows, Shortcut, Ticket};
 
 /// Starts a read phase, or goes on without one if the local replica suffices. `demand` holds what the request's session needs
 /// from other replicas.
@@ -301,13 +300,13 @@ pub(in crate::node::coordinator) fn ask(
         running.receipt.acks = reads.acks.values().cloned().collect();
         return Ok(Next::Finish(running, Err(error)));
     }
-    let digest = reads.local_digest();
+    let shortcut = reads.shortcut();
     for node in targets {
         if cx.peers.is_unresponsive(node) {
             reads.silent.insert(node);
             cx.stats.add("silent_asked_total", 1);
         }
-        send_read(cx, node, ticket, &running, &reads, digest);
+        send_read(cx, node, ticket, &running, &reads, shortcut);
     }
     // The timer of an optional read ends it, so a faster owner that it has not asked is no reason to hurry.
     let others = unasked_owners(cx, running.partition, &reads).into_iter().filter(|_| !reads.best_effort);
@@ -334,19 +333,19 @@ pub(in crate::node::coordinator) fn ask(
     Ok(running.wait_in(Stage::Reading(reads), ticket))
 }
 
-/// Asks `to` for the rows that the request reads, unless they match `digest`.
+/// Asks `to` for the rows that the request reads.
 pub(in crate::node::coordinator) fn send_read(
     cx: &mut RequestContext,
     to: NodeId,
     ticket: Ticket,
     running: &InFlightRequest,
     reads: &ReadPhase,
-    digest: Option<u128>,
+    shortcut: Option<Shortcut>,
 ) {
     // Even a write that was never sent before asks for its operation ID: its pre-read may be answered after the
     // forwarding node has had the write applied elsewhere, and a removal would then see entries that must stay.
     let op_id = running.request.op_id.filter(|_| !running.needs.is_read());
-    let body = Body::Read { ticket, key: running.request.key.clone(), scope: reads.scope.clone(), digest, op_id };
+    let body = Body::Read { ticket, key: running.request.key.clone(), scope: reads.scope.clone(), shortcut, op_id };
     cx.send(to, running.partition, body);
 }
 
@@ -669,17 +668,17 @@ fn read_locally(
     } else {
         cx.replica.read(cx.overlay, key, scope)?
     };
-    let digest = match &plain {
-        Some(rows) => Some(rows.digest()),
+    let shortcut = match &plain {
+        Some(rows) => Some(Shortcut::Digest(rows.digest())),
         None if alone => None,
-        None if is_abridged => Some(carriers::abridged::encode(omit == Omit::Expired, wall_ms)),
-        None => cx.replica.held_digest(cx.overlay, key, scope),
+        None if is_abridged => Some(Shortcut::Abridged { omits_expired: omit == Omit::Expired, wall_ms }),
+        None => cx.replica.held_digest(cx.overlay, key, scope).map(Shortcut::Digest),
     };
     let version = cx.replica.rows_version(cx.overlay, partition)?;
     let state = cx.replica.state(cx.overlay, partition)?;
     let (resets, seen) = (state.forgotten, (!alone && plain.is_none()).then(|| state.seen.clone()));
     let held = ReplicaRows::new(rows, Default::default());
-    Ok(LocalRead { held, plain, digest, seen, version, resets, is_abridged })
+    Ok(LocalRead { held, plain, shortcut, seen, version, resets, is_abridged })
 }
 
 /// Returns true if the key has several owners and a reply from any one of them satisfies `quorum`. Always false for

@@ -12,7 +12,7 @@ use crate::node::coordinator::quorum::Quorum;
 use crate::node::coordinator::retry::duplicate::EarlierAttempt;
 use crate::node::replica::cache::packed::{Packed, digest};
 use crate::node::session::Demand;
-use crate::wire::message::Scope;
+use crate::wire::message::{Scope, Shortcut};
 
 pub struct ReadPhase {
     pub quorum: Quorum,
@@ -80,8 +80,8 @@ pub struct LocalRead {
     /// The rows of a plain string, still encoded as in the cache. If set, `held` is empty, and these rows are decoded
     /// only if a merge needs them.
     pub plain: Option<Packed>,
-    /// The digest of the key's local rows, if the object cache could supply one.
-    pub digest: Option<u128>,
+    /// The digest of the key's local rows, if the object cache could supply one, or else the abridgement of those rows.
+    pub shortcut: Option<Shortcut>,
     /// The causal context under which the rows were read. `None` for a plain string, or if no other owner is asked.
     pub seen: Option<Context>,
     /// The partition's change counter at the time of the local read, to detect later changes to the key's rows.
@@ -89,7 +89,7 @@ pub struct LocalRead {
     /// How often the local copy of the partition had been discarded at the time of the read. If the count changes, the
     /// read must restart.
     pub resets: u64,
-    /// True if the rows may lack garbage. `digest` then asks the other owners to leave theirs out too.
+    /// True if the rows may lack garbage. `shortcut` then asks the other owners to leave theirs out too.
     pub is_abridged: bool,
 }
 
@@ -232,10 +232,10 @@ impl ReadPhase {
         self.awaited().filter(|node| !self.overdue.contains(*node))
     }
 
-    /// Returns the digest of the local rows to offer to other owners, or `None` if they must send their rows.
-    pub(in crate::node::coordinator) fn local_digest(&self) -> Option<u128> {
+    /// Returns the shortcut to offer to other owners, or `None` if they must send all their rows.
+    pub(in crate::node::coordinator) fn shortcut(&self) -> Option<Shortcut> {
         let local = self.local.as_ref().filter(|_| matches!(self.reread, Reread::NotSent))?;
-        Some(local.digest.unwrap_or_else(|| digest(&local.held.rows)))
+        Some(local.shortcut.unwrap_or_else(|| Shortcut::Digest(digest(&local.held.rows))))
     }
 
     /// Returns the nodes that were asked and have neither replied nor failed.

@@ -55,7 +55,7 @@ pub(in crate::node::coordinator) fn wake_reads(
     // The ticket stays, so that replies in flight still match.
     for node in unasked_owners(cx, running.partition, &reads) {
         reads.asked.insert(node, None);
-        send_read(cx, node, ticket, &running, &reads, reads.local_digest());
+        send_read(cx, node, ticket, &running, &reads, reads.shortcut());
     }
     running.wake_us = running.deadline_us.min(next_check_us(cx, &running, &reads));
     Ok(running.wait_in(Stage::Reading(reads), ticket))

@@ -278,7 +278,11 @@ pub(in crate::node::coordinator) fn recall_reply(
     recall.fingerprint = row.fingerprint;
     add_local_copies(cx, partition, &row.key, op_id, &mut recall.found)?;
     for node in recall.awaited.iter() {
-        cx.send(node, partition, Body::Read { ticket, key: row.key.clone(), scope: Scope::Text, digest: None, op_id });
+        cx.send(
+            node,
+            partition,
+            Body::Read { ticket, key: row.key.clone(), scope: Scope::Text, shortcut: None, op_id },
+        );
     }
     running.asked_us = cx.now.mono_us;
     running.wake_us = cx.now.mono_us + running.remaining_us(cx) / 2;

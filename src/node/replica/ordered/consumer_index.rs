@@ -22,7 +22,7 @@ use crate::node::replica::rules::Rulebook;
 use crate::node::replica::{Overlay, Replica, decode, get_row};
 use crate::node::types::group::rows::PendingRow;
 use crate::storage::{Space, StoreError};
-use crate::wire::carriers::holdings::{Holdings, Survey};
+use crate::wire::indexed::holdings::{Holdings, Survey};
 use crate::wire::message::{PAGE_BYTES, STEP_ROWS};
 
 /// The index may use the object cache's capacity divided by this, on top of that cache's own memory.

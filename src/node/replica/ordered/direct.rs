@@ -19,7 +19,7 @@ use crate::node::replica::direct::only_value;
 use crate::node::replica::rules::Rulebook;
 use crate::node::replica::{Overlay, Replica};
 use crate::storage::{Space, StoreError};
-use crate::wire::carriers::scope::Window;
+use crate::wire::indexed::window::Window;
 
 /// The most entries that a direct answer skips and returns. A longer read takes a walk, which lets other requests run.
 const ENTRIES_MAX: u64 = 1_024;

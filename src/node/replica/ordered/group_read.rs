@@ -16,7 +16,7 @@ use crate::node::replica::{Overlay, Replica, corrupt, get_row, try_scan};
 use crate::node::types::group::delivery::interleave;
 use crate::node::types::group::rows::Group;
 use crate::storage::{Extent, Space, StoreError};
-use crate::wire::carriers::group::{Cursor, Lookup, Report};
+use crate::wire::indexed::group::{Cursor, Lookup, Report};
 use crate::wire::message::{PAGE_BYTES, row_bytes};
 
 /// The most entries up to a group's start ID that one read passes over.

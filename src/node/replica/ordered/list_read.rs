@@ -21,7 +21,7 @@ use crate::node::replica::log::log_entry;
 use crate::node::replica::rules::Rulebook;
 use crate::node::replica::{Overlay, Replica, decode};
 use crate::storage::{Extent, StoreError};
-use crate::wire::carriers::stretch::{Change, Outline, Stretch};
+use crate::wire::indexed::stretch::{Change, Outline, Stretch};
 use crate::wire::message::{PAGE_BYTES, row_bytes};
 
 /// The most log entries that a read examines for changes, and the most changes that it reports.

@@ -21,7 +21,7 @@ use crate::node::replica::garbage::{Abridgement, Omit};
 use crate::node::replica::keys::upper_bound;
 use crate::node::replica::{Overlay, Replica, corrupt};
 use crate::storage::{Space, StoreError};
-use crate::wire::carriers::scope::{Summary, Window};
+use crate::wire::indexed::window::{Summary, Window};
 use crate::wire::message::{PAGE_BYTES, Scope};
 
 /// The maximum number of index entries that one read examines in each TTL generation (entries that share one expiry).
@@ -240,7 +240,7 @@ mod tests {
             (Range::Name(name("m02500"), Bound::Unbounded), false, ["m04999", "m02501"]),
             (Range::Name(Bound::Unbounded, name("m00500")), true, ["m00498", "m00499"]),
         ] {
-            let expired = crate::wire::carriers::expired::encode(&rules, 1, |_| true);
+            let expired = crate::wire::indexed::expired::encode(&rules, 1, |_| true);
             let window = Window { range, reverse, after: None, before: None, expired, limit: 2, counts_only: false };
             store.read.set(0);
             let rows = Object::new(replica.read(&overlay, &key, &window.scope()).unwrap());

@@ -49,7 +49,7 @@ fn an_owner_whose_full_reply_is_lost_does_not_count_toward_a_read() {
     net.deliver_if(|envelope| envelope.to != 2);
     net.deliver_if(|envelope| envelope.to == 2);
     let lost = std::mem::take(&mut net.in_flight);
-    let is_reread = lost.iter().any(|one| one.to == 0 && matches!(one.body(), Some(Body::Read { digest: None, .. })));
+    let is_reread = lost.iter().any(|one| one.to == 0 && matches!(one.body(), Some(Body::Read { shortcut: None, .. })));
     assert!(is_reread, "node 0 is asked for its rows");
     for _ in 0..30 {
         net.skip_ms(50);

@@ -12,7 +12,7 @@ use crate::data::section::Section;
 use crate::data::stream::{Head, StreamId};
 use crate::data::stream_group::{Consumer, GroupInfo, GroupReply, Pending};
 use crate::node::types::stream::walk::Listed;
-use crate::wire::carriers::holdings::Holdings;
+use crate::wire::indexed::holdings::Holdings;
 
 /// A count lists this many rows, which makes it exact for a small section even while the owners differ.
 const COUNTED_ROWS: u64 = 64;

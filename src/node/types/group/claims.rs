@@ -13,8 +13,8 @@ use crate::data::row::Row;
 use crate::data::section::Section;
 use crate::data::stream::{self, Entry, StreamId};
 use crate::data::stream_group::{Claim, ClaimTime, DELIVERED_MAX, GroupAction as Action, GroupReply, Pending};
-use crate::wire::carriers::group::Report;
 use crate::wire::codec;
+use crate::wire::indexed::group::Report;
 
 /// The reply of a delivery or claim so far.
 #[derive(Debug, Default)]

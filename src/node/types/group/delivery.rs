@@ -12,8 +12,8 @@ use crate::data::section::Section;
 use crate::data::stream::{Entry, StreamId};
 use crate::data::stream_group::{DELIVERED_MAX, GroupAction as Action, GroupReply};
 use crate::node::injected_bugs::InjectedBug;
-use crate::wire::carriers::group::{Cursor, Lookup, Report};
 use crate::wire::codec;
+use crate::wire::indexed::group::{Cursor, Lookup, Report};
 
 /// The most listings that one request reads, so that it ends in time even between distant owners.
 const LISTINGS_MAX: u8 = 4;

@@ -19,8 +19,8 @@ use crate::data::section::Section;
 use crate::data::stream::{self, StreamId};
 use crate::node::types::generation::generation_for_addition;
 use crate::node::types::{Facts, Mutations};
-use crate::wire::carriers::group::Cursor;
 use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
+use crate::wire::indexed::group::Cursor;
 
 /// A group remembers this many ranges of expired entries, and then forgets the oldest.
 const EXPIRED_MAX: usize = 64;

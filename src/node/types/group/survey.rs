@@ -4,7 +4,7 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::path::Component;
 use crate::node::types::walk::OwnerReply;
-use crate::wire::carriers::holdings::Holdings;
+use crate::wire::indexed::holdings::Holdings;
 
 /// An owner's answer, with that owner's expiry rows.
 #[derive(Debug)]

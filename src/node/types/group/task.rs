@@ -18,8 +18,8 @@ use crate::data::stream_group::{GroupAction as Action, GroupOp, GroupReply};
 use crate::node::types::stream::effects::head_of;
 use crate::node::types::stream::walk::Listed;
 use crate::node::types::walk::WalkLimits;
-use crate::wire::carriers::group::Cursor;
 use crate::wire::codec;
+use crate::wire::indexed::group::Cursor;
 
 /// An export looks for the lowest undelivered ID among this many entries.
 const EXPORT_LOOKAHEAD: u64 = 1_024;

@@ -22,9 +22,9 @@ use crate::node::types::list::align::{Aligned, Aligner};
 use crate::node::types::list::walk::LISTED_MAX;
 use crate::node::types::stream::walk::Listed;
 use crate::node::types::walk::{Narrowed, OwnerReply, Progress, WalkLimits};
-use crate::wire::carriers::group::{Lookup, Report};
-use crate::wire::carriers::holdings::{Holdings, Survey};
-use crate::wire::carriers::stretch::{Part, Stretch};
+use crate::wire::indexed::group::{Lookup, Report};
+use crate::wire::indexed::holdings::{Holdings, Survey};
+use crate::wire::indexed::stretch::{Part, Stretch};
 use crate::wire::message::Scope;
 
 /// A scan for one consumer's entries lists at least this many of the group at a time.

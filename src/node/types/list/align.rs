@@ -22,8 +22,8 @@ use crate::data::path::{Component, Path};
 use crate::data::row::Generation;
 use crate::data::section::Section;
 use crate::node::types::walk::OwnerReply;
-use crate::wire::carriers;
-use crate::wire::carriers::stretch::{Change, Outline, Stretch};
+use crate::wire::indexed;
+use crate::wire::indexed::stretch::{Change, Outline, Stretch};
 
 /// The extent of the merged replies.
 #[derive(Debug)]
@@ -75,8 +75,8 @@ impl Aligner {
         };
         // The merge drops a generation that one owner has garbage-collected, but another owner may still count it.
         let is_collected = |generation| generation != Generation(0) && rows.expiry(generation).is_none();
-        let mut expired = carriers::expired::encode(&std::mem::take(&mut self.reported), wall_ms, is_collected);
-        expired.extend(carriers::expired::encode(evaluated, wall_ms, |_| true));
+        let mut expired = indexed::expired::encode(&std::mem::take(&mut self.reported), wall_ms, is_collected);
+        expired.extend(indexed::expired::encode(evaluated, wall_ms, |_| true));
         expired.sort_unstable();
         Ok((aligned, expired))
     }

@@ -12,7 +12,7 @@ use crate::data::op::RequestError;
 use crate::data::path::{Component, Path};
 use crate::data::row::{Generation, Row};
 use crate::node::types::walk::{Narrowed, OwnerReply, Progress, WalkLimits};
-use crate::wire::carriers::stretch::{Part, Stretch};
+use crate::wire::indexed::stretch::{Part, Stretch};
 use crate::wire::message::{STEP_ROWS, Scope};
 
 /// The maximum number of elements that one request returns or removes.

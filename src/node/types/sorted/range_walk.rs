@@ -27,8 +27,8 @@ use crate::data::row::{Generation, Row};
 use crate::data::sorted::{self, Position, Range, Selection, SortedOp};
 use crate::data::types::Type;
 use crate::node::types::walk::{Narrowed, Progress};
-use crate::wire::carriers;
-use crate::wire::carriers::scope::{Summary, Window};
+use crate::wire::indexed;
+use crate::wire::indexed::window::{Summary, Window};
 use crate::wire::message::{Collection, PAGE_PLACES, STEP_ROWS, Scope};
 
 /// The maximum number of members that one request returns or removes.
@@ -343,11 +343,11 @@ impl RangeWalk {
     /// may still add the increments of that generation to a score, and would list the member in the wrong place.
     fn expired_generations(&self, merged: &Object, wall_ms: u64) -> Vec<Generation> {
         if self.listed_expiries.is_empty() {
-            return carriers::expired::encode(merged, wall_ms, |_| true);
+            return indexed::expired::encode(merged, wall_ms, |_| true);
         }
         let mut expiries = Object { rows: self.listed_expiries.clone() };
         expiries.rows.extend(merged.of(Component::Deadline).map(|(path, row)| (path.clone(), row.clone())));
-        carriers::expired::encode(&expiries, wall_ms, |_| true)
+        indexed::expired::encode(&expiries, wall_ms, |_| true)
     }
 
     /// Ends a pass through the set. `was_counting` is true if its last read, `evaluated`, only counted members.

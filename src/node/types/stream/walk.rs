@@ -19,7 +19,7 @@ use crate::node::types::list::align::{Aligned, Aligner};
 use crate::node::types::list::walk::{ELEMENTS_MAX, LISTED_MAX};
 use crate::node::types::walk::{Narrowed, OwnerReply, Progress, WalkLimits};
 use crate::node::types::{Facts, Found, Mutations};
-use crate::wire::carriers::stretch::{Part, Stretch};
+use crate::wire::indexed::stretch::{Part, Stretch};
 use crate::wire::message::{PAGE_BYTES, Scope, row_bytes};
 
 /// A read of consecutive rows of one section.

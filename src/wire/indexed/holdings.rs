@@ -1,14 +1,14 @@
-//! Asks which consumers hold a group's pending entries. The read is carried like that of a list (`stretch`).
+//! Asks which consumers hold a group's pending entries.
 //!
-//! The reply has the key's expiry rows, and no row of the group. An owner that cannot answer, or that predates this read, leaves out
-//! the [`Holdings`], and the coordinator then scans the group.
+//! The reply has the key's expiry rows, and no row of the group. An owner that cannot answer leaves out the [`Holdings`], and the
+//! coordinator then scans the group.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::indexed_read;
+use super::description;
 use crate::data::path::{Component, Path};
 use crate::data::row::{Generation, Row};
 use crate::data::stream::StreamId;
@@ -16,7 +16,7 @@ use crate::data::types::RESERVED;
 use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
 use crate::wire::message::Scope;
 
-/// The byte after [`RESERVED`] in the name that carries a survey, and in the name of its reply's row.
+/// The byte after [`RESERVED`] in the name of its reply's row.
 const SURVEY: &[u8] = b"q";
 
 /// Asks for the first `limit` pending IDs of one consumer beyond `after`, or else for the count of every consumer.
@@ -29,12 +29,8 @@ pub(crate) struct Survey {
 }
 
 impl Survey {
-    pub fn of(scope: &Scope) -> Option<Self> {
-        codec::decode_v7(indexed_read::from_scope(SURVEY, scope)?, MESSAGE_BYTES_MAX).ok()
-    }
-
     pub fn scope(&self) -> Scope {
-        indexed_read::to_scope(SURVEY, &codec::encode_v7(self))
+        Scope::Survey(Box::new(self.clone()))
     }
 }
 
@@ -62,10 +58,10 @@ impl Holdings {
 
     /// Returns the row that carries this answer in a reply, and is never stored.
     pub fn row(&self) -> (Path, Row) {
-        (Self::path(), indexed_read::to_row(codec::encode_v7(self)))
+        (Self::path(), description::to_row(codec::encode_v7(self)))
     }
 
     pub fn of(rows: &BTreeMap<Path, Row>) -> Option<Self> {
-        codec::decode_v7(indexed_read::from_row(rows.get(&Self::path())?)?, MESSAGE_BYTES_MAX).ok()
+        codec::decode_v7(description::from_row(rows.get(&Self::path())?)?, MESSAGE_BYTES_MAX).ok()
     }
 }

@@ -1,4 +1,4 @@
-//! The reads of a consumer group that no stretch can express, carried like those of a list (`stretch`).
+//! The reads of a consumer group that no stretch can express.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::indexed_read;
+use super::description;
 use crate::data::context::Context;
 use crate::data::id::{Dot, Incarnation};
 use crate::data::path::{Component, Path};
@@ -16,7 +16,7 @@ use crate::data::types::RESERVED;
 use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
 use crate::wire::message::Scope;
 
-/// The byte after [`RESERVED`] in the name that carries a lookup, and in the name of its report's row.
+/// The byte after [`RESERVED`] in the name of its report's row.
 const LOOKUP: &[u8] = b"g";
 
 /// The entries that a group has passed. This type is also part of the store format.
@@ -46,12 +46,8 @@ pub(crate) struct Lookup {
 }
 
 impl Lookup {
-    pub fn of(scope: &Scope) -> Option<Self> {
-        codec::decode_v7(indexed_read::from_scope(LOOKUP, scope)?, MESSAGE_BYTES_MAX).ok()
-    }
-
     pub fn scope(&self) -> Scope {
-        indexed_read::to_scope(LOOKUP, &codec::encode_v7(self))
+        Scope::Lookup(Box::new(self.clone()))
     }
 }
 
@@ -80,11 +76,11 @@ impl Report {
 
     /// Returns the row that carries this report in a reply, and is never stored.
     pub fn row(&self) -> (Path, Row) {
-        (Self::path(), indexed_read::to_row(codec::encode_v7(self)))
+        (Self::path(), description::to_row(codec::encode_v7(self)))
     }
 
     pub fn of(rows: &BTreeMap<Path, Row>) -> Option<Self> {
-        codec::decode_v7(indexed_read::from_row(rows.get(&Self::path())?)?, MESSAGE_BYTES_MAX).ok()
+        codec::decode_v7(description::from_row(rows.get(&Self::path())?)?, MESSAGE_BYTES_MAX).ok()
     }
 
     /// Returns true if `dot` precedes its writer's first unlisted entry.

@@ -1,13 +1,12 @@
-//! Reads of a sorted set in score order, carried in the released [`Scope`] and [`Row`] types.
+//! Reads of a sorted set in score order.
 //!
-//! A [`Window`] travels as a [`Scope::Fields`] with one reserved name. The replica replies with the key's expiry rows,
-//! the rows of the members in the window, and one more row that holds a [`Summary`]. That row is never stored. It is
-//! part of the reply's digest, so replicas whose digests match agree on the summary too.
+//! The replica replies with the key's expiry rows, the rows of the members in the [`Window`], and a [`Summary`]. The summary is part
+//! of the reply's digest, so replicas whose digests match agree on it too.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::indexed_read;
+use super::description;
 use crate::data::object::Object;
 use crate::data::path::{Component, Path};
 use crate::data::row::{Generation, Row};
@@ -16,7 +15,7 @@ use crate::data::types::RESERVED;
 use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
 use crate::wire::message::Scope;
 
-/// The byte after [`RESERVED`] in the name that carries a window, and in the name of the summary's row.
+/// The byte after [`RESERVED`] in the name of the summary's row.
 const WINDOW: &[u8] = b"w";
 
 /// The members of a sorted set that one read asks for.
@@ -40,13 +39,8 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    /// Decodes the sorted-set read that is encoded in `scope`. Returns `None` for an ordinary scope.
-    pub fn of(scope: &Scope) -> Option<Self> {
-        codec::decode_v6(indexed_read::from_scope(WINDOW, scope)?, MESSAGE_BYTES_MAX).ok()
-    }
-
     pub fn scope(&self) -> Scope {
-        indexed_read::to_scope(WINDOW, &codec::encode_v6(self))
+        Scope::Window(Box::new(self.clone()))
     }
 
     /// Returns true if `position` is in the window and not beyond `end`, the position at which a reply stopped.
@@ -88,11 +82,11 @@ impl Summary {
 
     /// Returns the row that carries this summary in a reply.
     pub fn row(&self) -> (Path, Row) {
-        (Self::path(), indexed_read::to_row(codec::encode_v6(self)))
+        (Self::path(), description::to_row(codec::encode_v6(self)))
     }
 
     /// Returns the summary among the rows of a reply, if there is one.
     pub fn of(reply: &Object) -> Option<Self> {
-        codec::decode_v6(indexed_read::from_row(reply.rows.get(&Self::path())?)?, MESSAGE_BYTES_MAX).ok()
+        codec::decode_v6(description::from_row(reply.rows.get(&Self::path())?)?, MESSAGE_BYTES_MAX).ok()
     }
 }

@@ -1,7 +1,6 @@
-//! Reads of a list or a stream in order, carried in the released [`Scope`] and [`Row`] types like those of a sorted set (`scope`).
+//! Reads of a list or a stream in order.
 //!
-//! A [`Stretch`] travels as a [`Scope::Fields`] with one reserved name. The replica replies with the key's expiry rows,
-//! the rows of the elements, and a row that holds an [`Outline`] and is never stored.
+//! The replica replies with the key's expiry rows, the rows of the elements in the [`Stretch`], and an [`Outline`].
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -9,7 +8,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::indexed_read;
+use super::description;
 use crate::data::context::Context;
 use crate::data::id::Dot;
 use crate::data::list::End;
@@ -20,10 +19,8 @@ use crate::data::types::RESERVED;
 use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
 use crate::wire::message::Scope;
 
-/// The byte after [`RESERVED`] in the name that carries a stretch, and in the name of the outline's row.
+/// The byte after [`RESERVED`] in the name of the outline's row.
 const STRETCH: &[u8] = b"x";
-/// The same for a stretch of a stream, which its [`Part`] follows.
-const WITH_PART: &[u8] = b"y";
 
 /// The consecutive elements of a list that one read asks for.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -39,7 +36,6 @@ pub(crate) struct Stretch {
     pub expired: Vec<Generation>,
     /// Asks the replica for its changes to the list that this causal context lacks.
     pub since: Option<Context>,
-    #[serde(skip)]
     pub part: Part,
 }
 
@@ -61,21 +57,8 @@ impl Part {
 }
 
 impl Stretch {
-    /// Decodes the read of a list that is encoded in `scope`. Returns `None` for any other scope.
-    pub fn of(scope: &Scope) -> Option<Self> {
-        if let Some(both) = indexed_read::from_scope(WITH_PART, scope) {
-            let (stretch, part): (Self, Part) = codec::decode_v7(both, MESSAGE_BYTES_MAX).ok()?;
-            return Some(Self { part, ..stretch });
-        }
-        codec::decode_v7(indexed_read::from_scope(STRETCH, scope)?, MESSAGE_BYTES_MAX).ok()
-    }
-
     pub fn scope(&self) -> Scope {
-        let (code, encoded) = match self.part.section == Section::LIST {
-            true => (STRETCH, codec::encode_v7(self)),
-            false => (WITH_PART, codec::encode_v7(&(self, &self.part))),
-        };
-        indexed_read::to_scope(code, &encoded)
+        Scope::Stretch(Box::new(self.clone()))
     }
 
     /// Returns true if `id` is in the stretch and not beyond `end`, the ID at which a reply stopped.
@@ -122,11 +105,11 @@ impl Outline {
 
     /// Returns the row that carries this outline in a reply.
     pub fn row(&self) -> (Path, Row) {
-        (Self::path(), indexed_read::to_row(codec::encode_v7(self)))
+        (Self::path(), description::to_row(codec::encode_v7(self)))
     }
 
     /// Returns the outline among the rows of a reply, if there is one.
     pub fn of(rows: &BTreeMap<Path, Row>) -> Option<Self> {
-        codec::decode_v7(indexed_read::from_row(rows.get(&Self::path())?)?, MESSAGE_BYTES_MAX).ok()
+        codec::decode_v7(description::from_row(rows.get(&Self::path())?)?, MESSAGE_BYTES_MAX).ok()
     }
 }

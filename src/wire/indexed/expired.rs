@@ -1,8 +1,7 @@
 //! The list of expired TTL generations in a read of a sorted set or a list, which the replicas skip.
 //!
 //! A replica that lacks a generation's expiry row still indexes the survivors under that generation, so it must not skip
-//! it. The list therefore names each generation together with a hash of its expiry row's dot. Earlier releases take that hash
-//! for another generation, which has no entries.
+//! it. The list therefore names each generation together with a hash of its expiry row's dot.
 
 use crate::data::id::mix64;
 use crate::data::object::Object;
