@@ -7,7 +7,7 @@ use futures_util::future::{BoxFuture, join_all};
 
 use crate::data::consistency::Consistency;
 use crate::data::id::{NodeId, OpId, Partition};
-use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanPage, ScanRequest};
+use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanRequest};
 use crate::host::access::Access;
 use crate::host::clock;
 use crate::host::handle::Handle;
@@ -19,6 +19,7 @@ use crate::node::availability::PartitionNodes;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::layout::Layout;
 use crate::ring::view::View;
+use crate::wire::page_reply::PageReply;
 use crate::wire::status::NodeStatus;
 
 /// The node operations that the RESP and HTTP frontends need. Cheap to clone: each connection holds a clone.
@@ -50,10 +51,10 @@ pub trait Backend: Clone + Send + Sync + 'static {
     fn lost(&self, mutation: bool) -> Response;
 
     /// Returns one page of the keys of one partition.
-    fn scan(&self, scan: ScanRequest) -> impl Future<Output = Result<ScanPage, RequestError>> + Send;
+    fn scan(&self, scan: ScanRequest) -> impl Future<Output = Result<PageReply, RequestError>> + Send;
 
     /// Returns the pages for `scans`, in the same order. A node asks each peer once per lane for all of them.
-    fn scan_round(&self, scans: Vec<ScanRequest>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>> {
+    fn scan_round(&self, scans: Vec<ScanRequest>) -> BoxFuture<'_, Vec<Result<PageReply, RequestError>>> {
         Box::pin(join_all(scans.into_iter().map(|scan| self.scan(scan))))
     }
 
@@ -180,11 +181,11 @@ impl Backend for Handle {
         Handle::lost(self, mutation)
     }
 
-    async fn scan(&self, scan: ScanRequest) -> Result<ScanPage, RequestError> {
+    async fn scan(&self, scan: ScanRequest) -> Result<PageReply, RequestError> {
         Handle::scan(self, scan).await
     }
 
-    fn scan_round(&self, scans: Vec<ScanRequest>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>> {
+    fn scan_round(&self, scans: Vec<ScanRequest>) -> BoxFuture<'_, Vec<Result<PageReply, RequestError>>> {
         Box::pin(Handle::scan_round(self, scans))
     }
 

@@ -10,13 +10,14 @@ use futures_util::future::BoxFuture;
 use super::backend::Backend;
 use crate::data::consistency::Consistency;
 use crate::data::id::{NodeId, OpId, Partition};
-use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanPage, ScanRequest};
+use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanRequest};
 use crate::host::access::Access;
 use crate::host::handle::Handle;
 use crate::host::member::Member;
 use crate::host::reply::{HungUp, Reply};
 use crate::host::stall_detector::Absence;
 use crate::ring::layout::Layout;
+use crate::wire::page_reply::PageReply;
 use crate::wire::status::NodeStatus;
 
 /// Any backend, behind a trait object. Each asynchronous call costs an allocation.
@@ -35,7 +36,7 @@ macro_rules! erase {
         /// [`Backend`] with boxed futures, so that it can be a trait object.
         trait Erased: Send + Sync {
             fn submit<'a>(&'a self, request: Request, hung_up: &'a Arc<HungUp>) -> BoxFuture<'a, Response>;
-            fn scan(&self, scan: ScanRequest) -> BoxFuture<'_, Result<ScanPage, RequestError>>;
+            fn scan(&self, scan: ScanRequest) -> BoxFuture<'_, Result<PageReply, RequestError>>;
             fn status(&self) -> BoxFuture<'_, NodeStatus>;
             $(fn $name(&self $(, $parameter: $type)*) $(-> $result)?;)+
         }
@@ -45,7 +46,7 @@ macro_rules! erase {
                 Box::pin(Backend::submit(self, request, hung_up))
             }
 
-            fn scan(&self, scan: ScanRequest) -> BoxFuture<'_, Result<ScanPage, RequestError>> {
+            fn scan(&self, scan: ScanRequest) -> BoxFuture<'_, Result<PageReply, RequestError>> {
                 Box::pin(Backend::scan(self, scan))
             }
 
@@ -65,7 +66,7 @@ macro_rules! erase {
                 self.0.submit(request, hung_up).await
             }
 
-            async fn scan(&self, scan: ScanRequest) -> Result<ScanPage, RequestError> {
+            async fn scan(&self, scan: ScanRequest) -> Result<PageReply, RequestError> {
                 self.0.scan(scan).await
             }
 
@@ -93,7 +94,7 @@ erase! {
     fn fenced(&self) -> Option<String>;
     fn misfit(&self) -> Option<&'static str>;
     fn takes_requests(&self) -> bool;
-    fn scan_round(&self, scans: Vec<ScanRequest>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>>;
+    fn scan_round(&self, scans: Vec<ScanRequest>) -> BoxFuture<'_, Vec<Result<PageReply, RequestError>>>;
     fn as_handle(&self) -> Option<&Handle>;
     fn member(&self) -> Option<&dyn Member>;
     fn node(&self) -> Option<&dyn Member>;

@@ -593,11 +593,7 @@ impl Client {
         limit: u32,
     ) -> Result<ScanPage, ClientError> {
         let majority = self.settings.consistency.read != Level::Count(1);
-        let scan = ScanRequest { partition, after, limit, timeout_us: 0, majority };
-        let scan = match namespace {
-            Some(namespace) => scan.in_namespace(namespace),
-            None => scan.in_every_namespace(),
-        };
+        let scan = ScanRequest { after, limit, timeout_us: 0, majority, namespace, ..ScanRequest::new(partition) };
         self.calls.scan(scan, self.settings.timeout).await
     }
 

@@ -989,7 +989,7 @@ impl Response {
     }
 }
 
-/// A request for one page of a partition's keys, in the order of their hashes. It lists the default namespace.
+/// A request for one page of a partition's keys, in the order of their hashes.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ScanRequest {
     /// The partition to scan.
@@ -1003,6 +1003,56 @@ pub struct ScanRequest {
     /// Fail unless a majority of the owners answer, since a minority may lack acknowledged writes. If false, one owner
     /// is enough.
     pub majority: bool,
+    /// The namespace whose keys the scan lists, or `None` for all namespaces.
+    pub namespace: Option<Namespace>,
+    /// What the scan asks each owner for.
+    pub mode: ScanMode,
+    /// The number of owners that the scan's level needs. Every scan asks at least a majority.
+    pub owners_min: u8,
+}
+
+/// The most keys in one page of a key scan.
+const PAGE_KEYS_MAX: u32 = 10_000;
+/// The size at which a short page may examine as much of the store as a full one.
+pub(crate) const FULL_PAGE_KEYS: u32 = 1_000;
+
+/// What a scan asks each owner for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum ScanMode {
+    /// A page of keys.
+    Full,
+    /// A page for which an owner examines rows only in proportion to the page's size.
+    Short,
+    /// The partition's cutoff for a flush, in place of its keys.
+    Cutoff,
+    /// A short page of the keys that any owner stores, including those that a flush has yet to remove.
+    Stored,
+}
+
+impl ScanRequest {
+    /// Creates the request for a partition's first page in the default namespace, with a timeout of two seconds.
+    pub fn new(partition: Partition) -> Self {
+        Self {
+            partition,
+            after: None,
+            limit: FULL_PAGE_KEYS,
+            timeout_us: 2_000_000,
+            majority: true,
+            namespace: Some(Namespace::default()),
+            mode: ScanMode::Full,
+            owners_min: 0,
+        }
+    }
+
+    /// Returns the number of keys after which a page of this scan ends.
+    pub(crate) fn page_keys(&self) -> u32 {
+        self.limit.clamp(1, PAGE_KEYS_MAX)
+    }
+
+    /// Returns true if `key` is in a namespace that this scan lists.
+    pub(crate) fn selects(&self, key: &Key) -> bool {
+        self.namespace.is_none_or(|namespace| key.namespace == namespace)
+    }
 }
 
 /// One page of a partition's keys.

@@ -12,7 +12,7 @@ use super::telemetry::{Promise, note_consistency, scoped_reply};
 use super::wakeups::{Place, Wakeups};
 use crate::data::choices::{Choices, KeyPolicy, Rule};
 use crate::data::consistency::{Consistency, Level};
-use crate::data::op::{Key, Op, Request, RequestError, Response, ScanPage};
+use crate::data::op::{Key, Op, Request, RequestError, Response};
 use crate::data::terms::{Proof, Terms, UnitAction};
 use crate::node::feed::Round;
 use crate::node::flush::FlushOrder;
@@ -21,6 +21,7 @@ use crate::node::health::HealthBoard;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::policies::{self, Sources};
 use crate::ring::view::View;
+use crate::wire::page_reply::PageReply;
 
 /// A member of a cluster, as its Redis frontend sees it.
 pub(crate) trait Member: Send + Sync {
@@ -45,10 +46,10 @@ pub(crate) trait Member: Send + Sync {
     fn lost(&self, mutation: bool) -> Response;
 
     /// Passes a flush to every lane, and returns their replies.
-    fn flush(&self, order: Arc<FlushOrder>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>>;
+    fn flush(&self, order: Arc<FlushOrder>) -> BoxFuture<'_, Vec<Result<PageReply, RequestError>>>;
 
     /// Passes a round of the change feed to every lane, and returns their replies.
-    fn feed(&self, round: Arc<Round>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>>;
+    fn feed(&self, round: Arc<Round>) -> BoxFuture<'_, Vec<Result<PageReply, RequestError>>>;
 
     /// Returns the budget for the cursors of the change feed. A simulated node has none.
     fn cursor_memory(&self) -> Option<&CursorMemory> {

@@ -11,7 +11,7 @@ use super::handle::Handle;
 use super::request_metrics::InFlight;
 use super::telemetry::Phases;
 use super::{clock, submit};
-use crate::data::op::{self, Request, RequestError, Response, ScanPage};
+use crate::data::op::{self, Request, RequestError, Response};
 use crate::data::terms::{Proof, Terms, UnitAction};
 use crate::net::link::{Link, SendError};
 use crate::node::coordinator::AWAITED_US;
@@ -19,6 +19,7 @@ use crate::wire::client::ServerFrame;
 use crate::wire::codec;
 use crate::wire::feed::Changes;
 use crate::wire::frame::{Class, FrameError};
+use crate::wire::page_reply::PageReply;
 use crate::wire::trace::TraceContext;
 
 /// The largest frame size that can be configured. Larger replies are replaced by an error without being encoded.
@@ -188,7 +189,7 @@ pub enum ReplyTo {
 }
 
 pub enum ScanReplyTo {
-    Door(oneshot::Sender<Result<ScanPage, RequestError>>),
+    Door(oneshot::Sender<Result<PageReply, RequestError>>),
     Native { link: Link, ticket: u64 },
 }
 
@@ -376,11 +377,13 @@ impl ScanReplyTo {
         if matches!(self, ScanReplyTo::Native { .. }) { now_us.saturating_sub(arrived_us) } else { 0 }
     }
 
-    pub fn answer(self, page: Result<ScanPage, RequestError>) {
+    pub fn answer(self, page: Result<PageReply, RequestError>) {
         match self {
             // The caller may have stopped waiting.
             ScanReplyTo::Door(reply) => drop(reply.send(page)),
-            ScanReplyTo::Native { link, ticket } => send_to_client(&link, &ServerFrame::ScanPage { ticket, page }),
+            ScanReplyTo::Native { link, ticket } => {
+                send_to_client(&link, &ServerFrame::ScanPage { ticket, page: page.and_then(PageReply::into_keys) });
+            }
         }
     }
 }

@@ -16,10 +16,11 @@ use crate::data::acl::{Action, Denial};
 use crate::data::failure::Overload;
 use crate::data::id::OpId;
 use crate::data::list::ListOp;
-use crate::data::op::{Key, Op, Request, RequestError, Response, ScanPage};
+use crate::data::op::{Key, Op, Request, RequestError, Response};
 use crate::data::operation::Operation;
 use crate::data::stream_group::GroupAction::{AutoClaim, Claim, Read, Reread};
 use crate::data::terms::{Proof, Terms};
+use crate::wire::page_reply::PageReply;
 
 /// Checks one request against the current rights of `caller`, and records a refusal under `command`. Without a command,
 /// the refusal is recorded as `read` or `write`.
@@ -137,10 +138,12 @@ fn needs_pages(response: &Response) -> bool {
 
 /// Returns the keys of a scanned page that `caller` may read. Fails if the caller has lost the right to scan, because
 /// the client would mistake a page with all keys filtered out for a complete result.
-pub(crate) fn check_page(caller: &Caller, page: Result<ScanPage, RequestError>) -> Result<ScanPage, RequestError> {
+pub(crate) fn check_page(caller: &Caller, page: Result<PageReply, RequestError>) -> Result<PageReply, RequestError> {
     caller.authorize(Action::Scan, "scan")?;
     let mut page = page?;
-    if !caller.is_unrestricted() {
+    if let PageReply::Keys(page) = &mut page
+        && !caller.is_unrestricted()
+    {
         page.keys.retain(|(key, _)| caller.allows(Action::Read(&key.bytes)));
     }
     Ok(page)

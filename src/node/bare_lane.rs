@@ -115,7 +115,7 @@ impl<S: Storage> BareLane<S> {
         if !batch.is_empty() || is_fsynced {
             self.store.commit(&batch, is_fsynced)?;
         }
-        let pages = out.pages.into_iter().map(|(_, page)| page).collect();
+        let pages = out.pages.into_iter().map(|(_, page)| page?.into_keys()).collect();
         Ok(Output { replies: out.replies, pages, frames: self.frames_of(out.sends), is_fsynced })
     }
 

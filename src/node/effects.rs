@@ -7,11 +7,12 @@ use super::handover::Progress;
 use super::io::{RequestTicket, Traffic};
 use crate::data::id::{NodeId, Partition};
 use crate::data::notification::Notice;
-use crate::data::op::{Reply, RequestError, Response, ScanPage};
+use crate::data::op::{Reply, RequestError, Response};
 use crate::data::terms::Proof;
 use crate::wire::control::{HandoverBody, HandoverMessage};
 use crate::wire::levels::{LevelBody, LevelMessage};
 use crate::wire::message::{Body, PeerMessage, Ticket};
+use crate::wire::page_reply::PageReply;
 use crate::wire::shard_message::Message;
 use crate::wire::together::Together;
 use crate::wire::write_batch::{EncodedDelta, WriteBatch};
@@ -58,7 +59,7 @@ pub(crate) struct Effects {
     pub replies: Vec<ClientReply>,
     /// The keyspace events to publish.
     pub notices: Vec<Notice>,
-    pub pages: Vec<(RequestTicket, Result<ScanPage, RequestError>)>,
+    pub pages: Vec<(RequestTicket, Result<PageReply, RequestError>)>,
     /// The driver passes each of these back in a later batch, as `Event::OwnPage`.
     pub own_pages: Vec<OwnPage>,
     /// The results of the reads with which a key scan looks up the types of keys, as (scan ticket, the key's index in the

@@ -12,14 +12,14 @@ use bytes::Bytes;
 use super::feed_survey::Survey;
 use crate::data::failure::Invalid;
 use crate::data::id::{Namespace, NodeId, Partition, hash64};
-use crate::data::op::{RequestError, ScanPage};
+use crate::data::op::RequestError;
 use crate::ring::recovery::EPOCH_LEAP;
 use crate::ring::slot::slots_of;
 use crate::ring::view::View;
-use crate::wire::carriers::scan::feed_result;
 use crate::wire::codec;
 use crate::wire::feed::{Answer, COUNT_MAX, Changes, Folded, Position, Query, Question};
 use crate::wire::feed_cursor::Cursor;
+use crate::wire::page_reply::PageReply;
 
 /// The most log entries and keys that one round reads, because one lane may have to read all of them in one batch.
 pub(super) const ROUND_ENTRIES_MAX: u32 = 4_000;
@@ -189,7 +189,7 @@ impl Call {
     }
 
     /// Accepts the lanes' replies to the last round. A partition without an answer keeps its position.
-    pub fn accept(&mut self, pages: Vec<Result<ScanPage, RequestError>>) {
+    pub fn accept(&mut self, pages: Vec<Result<PageReply, RequestError>>) {
         if let Some(survey) = self.survey.as_mut().filter(|_| !self.is_surveyed) {
             self.is_surveyed = true;
             survey.accept(pages);
@@ -204,8 +204,9 @@ impl Call {
         }
         let (mut answers, mut cause) = (BTreeMap::new(), RequestError::overloaded("no lane has answered"));
         for page in pages {
-            match page.and_then(|page| feed_result::<Answers>(&page)) {
-                Ok(share) => answers.extend(share),
+            match page {
+                Ok(PageReply::Changes(share)) => answers.extend(share),
+                Ok(_) => cause = RequestError::Protocol("expected a page of the change feed".into()),
                 Err(error) => cause = error,
             }
         }

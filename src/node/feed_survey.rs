@@ -5,11 +5,11 @@ use std::ops::Range;
 
 use super::feed::Work;
 use crate::data::id::{Incarnation, NodeId, Partition};
-use crate::data::op::{RequestError, ScanPage};
+use crate::data::op::RequestError;
 use crate::ring::view::View;
-use crate::wire::carriers::scan::feed_result;
 use crate::wire::feed::{Summary, digest};
 use crate::wire::feed_cursor::Cursor;
+use crate::wire::page_reply::PageReply;
 
 /// The survey with which one call begins.
 pub(super) struct Survey {
@@ -43,9 +43,10 @@ impl Survey {
     }
 
     /// Accepts the replies of this node's lanes.
-    pub fn accept(&mut self, pages: Vec<Result<ScanPage, RequestError>>) {
+    pub fn accept(&mut self, pages: Vec<Result<PageReply, RequestError>>) {
         self.summary = pages.into_iter().try_fold(Summary::default(), |mut sum, page| {
-            sum.merge(feed_result::<Option<Summary>>(&page.ok()?).ok()??);
+            let Ok(PageReply::Survey(summary)) = page else { return None };
+            sum.merge(summary?);
             Some(sum)
         });
     }

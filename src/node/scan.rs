@@ -12,6 +12,7 @@ use crate::data::op::{Key, RequestError, ScanPage};
 use crate::data::path::key_hash;
 use crate::data::types::Type;
 use crate::wire::message::ToldPage;
+use crate::wire::page_reply::PageReply;
 
 /// Maximum number of keys per page that need an individual read because the owners' pages disagree about them.
 const DISPUTED_MAX: usize = 256;
@@ -99,7 +100,7 @@ impl PageCollector {
 
     /// Returns the owners' scan pages to merge. Pages from owners that started empty and have not caught up are left
     /// out if the rest form a majority. If there is no page, the `Err` holds the last error received, if any.
-    pub fn end(mut self) -> Result<Vec<ScanPage>, Option<RequestError>> {
+    pub fn end(mut self) -> Result<Vec<PageReply>, Option<RequestError>> {
         if self.votes() >= self.needed {
             self.pages.retain(|reply| !reply.novice);
         }
@@ -196,7 +197,7 @@ mod tests {
     fn a_slow_or_bootstrapping_owner_is_replaced_by_another() {
         let nodes = [NodeId(1), NodeId(2), NodeId(3)];
         let reply = |is_bootstrapping| {
-            Ok(ToldPage { page: ScanPage { keys: Vec::new(), next: None }, novice: is_bootstrapping })
+            Ok(ToldPage { page: PageReply::Keys(ScanPage { keys: Vec::new(), next: None }), novice: is_bootstrapping })
         };
         let page = || reply(false);
         let mut collector = PageCollector::new(3, nodes.to_vec());

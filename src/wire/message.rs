@@ -16,12 +16,13 @@ use super::indexed::group::Lookup;
 use super::indexed::holdings::Survey;
 use super::indexed::stretch::Stretch;
 use super::indexed::window::Window;
+use super::page_reply::PageReply;
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::context::Context;
 use crate::data::failure::Busy;
 use crate::data::id::{Dot, Incarnation, NodeId, OpId, Partition, StoreId};
 use crate::data::mutation::{Delta, Effect, Entry};
-use crate::data::op::{Key, Request, RequestError, Response, ScanPage, ScanRequest};
+use crate::data::op::{Key, Request, RequestError, Response, ScanRequest};
 use crate::data::path::{Component, PLACES, Path};
 use crate::data::row::Row;
 use crate::data::terms::Proof;
@@ -223,7 +224,7 @@ impl Counted {
 /// One owner's page of a key scan.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ToldPage {
-    pub page: ScanPage,
+    pub page: PageReply,
     /// True if the owner is still bootstrapping, so a key's absence from the page proves nothing.
     pub novice: bool,
 }

@@ -30,6 +30,7 @@ pub(crate) mod levels;
 pub mod message;
 #[doc(hidden)]
 pub mod packed_log;
+pub(crate) mod page_reply;
 mod payload;
 pub(crate) mod peer_frame;
 pub(crate) mod proxy;

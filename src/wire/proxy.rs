@@ -6,8 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::data::consistency::Consistency;
 use crate::data::id::Namespace;
-use crate::data::op::{Request, RequestError, Response, ScanPage, ScanRequest};
+use crate::data::op::{Request, RequestError, Response, ScanRequest};
 use crate::data::terms::{Proof, Terms};
+use crate::wire::page_reply::PageReply;
 
 /// A request from a leaving node, which has checked the client's rights, or the member's reply.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -20,7 +21,7 @@ pub(crate) enum ProxyMessage {
     },
     Response(Response, Option<Box<Proof>>),
     Scan(ScanRequest),
-    Page(Result<ScanPage, RequestError>),
+    Page(Result<PageReply, RequestError>),
     /// The client of the request with this ticket has given up, so the member must not start it.
     Cancel,
 }

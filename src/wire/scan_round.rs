@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::message::{Body, PeerMessage, Ticket};
-use crate::data::id::Partition;
-use crate::data::op::ScanRequest;
+use crate::data::id::{Namespace, Partition};
+use crate::data::op::{ScanMode, ScanRequest};
 
 /// The pages that one round of a key scan needs from one node. The node answers each page as soon as it has read it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -20,6 +20,9 @@ struct Page {
     partition: Partition,
     after: Option<u64>,
     limit: u32,
+    namespace: Option<Namespace>,
+    mode: ScanMode,
+    owners_min: u8,
 }
 
 impl ScanRound {
@@ -29,15 +32,19 @@ impl ScanRound {
     }
 
     /// Adds a request that has the round's options.
-    pub fn push(&mut self, ticket: Ticket, ScanRequest { partition, after, limit, .. }: ScanRequest) {
-        self.pages.push(Page { ticket, partition, after, limit });
+    pub fn push(
+        &mut self,
+        ticket: Ticket,
+        ScanRequest { partition, after, limit, namespace, mode, owners_min, .. }: ScanRequest,
+    ) {
+        self.pages.push(Page { ticket, partition, after, limit, namespace, mode, owners_min });
     }
 
     /// Returns the request for each page. The receiver's lanes need not divide the partitions as the sender's do.
     pub fn into_messages(self) -> impl Iterator<Item = PeerMessage> {
         let Self { timeout_us, majority, pages } = self;
-        pages.into_iter().map(move |Page { ticket, partition, after, limit }| {
-            let scan = ScanRequest { partition, after, limit, timeout_us, majority };
+        pages.into_iter().map(move |Page { ticket, partition, after, limit, namespace, mode, owners_min }| {
+            let scan = ScanRequest { partition, after, limit, namespace, mode, owners_min, timeout_us, majority };
             PeerMessage { partition, body: Body::Scan { ticket, scan } }
         })
     }

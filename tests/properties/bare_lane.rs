@@ -81,7 +81,7 @@ fn only_a_durable_write_asks_for_an_fsync() {
 fn a_scan_is_answered_with_a_page() {
     let mut host = Host::start();
     host.run(0, Consistency::default(), set("v"));
-    let scan = ScanRequest { partition: host.partition, after: None, limit: 10, timeout_us: 1_000_000, majority: true };
+    let scan = ScanRequest { limit: 10, timeout_us: 1_000_000, ..ScanRequest::new(host.partition) };
     let output = host.nodes[1].1.run_scan(host.now, scan).unwrap();
     let pages = Vec::from_iter(host.deliver(output).into_iter().flat_map(|output| output.pages));
     let [Ok(page)] = &pages[..] else { panic!("{pages:?}") };

@@ -82,8 +82,7 @@ impl Node {
 
     /// Counts the keys as `DBSIZE` does.
     fn count_keys(&mut self) -> usize {
-        let scan =
-            ScanRequest { partition: Partition(0), after: None, limit: 10_000, timeout_us: 1_000_000, majority: true };
+        let scan = ScanRequest { limit: 10_000, timeout_us: 1_000_000, ..ScanRequest::new(Partition(0)) };
         let page = self.lane.run_scan(self.now, scan).unwrap().pages.pop().expect("a page").unwrap();
         assert_eq!(page.next, None);
         page.keys.len()

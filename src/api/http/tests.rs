@@ -14,13 +14,14 @@ use tokio::task::JoinHandle;
 use super::{HttpOptions, metrics, serve};
 use crate::api::backend::Backend;
 use crate::data::id::{Incarnation, NodeId, OpId, Partition};
-use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanPage, ScanRequest};
+use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanRequest};
 use crate::host::peers::layouts::OUTVOTED_TEXT;
 use crate::host::reply::{HungUp, Reply};
 use crate::host::stall_detector::Absence;
 use crate::node::shard::FENCED_OUT;
 use crate::ring::layout::{Layout, Member};
 use crate::storage::StoreError;
+use crate::wire::page_reply::PageReply;
 use crate::wire::status::{AbsenceStatus, NodeStatus, OUTVOTED, PeerStatus, RequestStatus, SyncStatus, TOOK_US};
 
 /// The fake node's current state.
@@ -127,7 +128,7 @@ impl Backend for Fake {
         unreachable!("the HTTP frontend is read-only")
     }
 
-    async fn scan(&self, _: ScanRequest) -> Result<ScanPage, RequestError> {
+    async fn scan(&self, _: ScanRequest) -> Result<PageReply, RequestError> {
         unreachable!("the HTTP frontend lists no keys")
     }
 

@@ -11,6 +11,7 @@ use crate::net::link::Link;
 use crate::wire::admin::{AdminReply, AdminRequest};
 use crate::wire::client::{ClientFrame, ServerFrame};
 use crate::wire::feed::Query;
+use crate::wire::page_reply::PageReply;
 use crate::wire::status::PROBE_PREFIX;
 
 /// Returns true if the client may send `message`. Otherwise sends the refusal.
@@ -89,7 +90,8 @@ fn authorize_admin(access: &Access, link: &Link, request: &AdminRequest) -> Resu
 pub(in crate::host) async fn scan_for_user(handle: Handle, link: Link, round: Vec<(u64, ScanRequest)>) {
     let (tickets, scans): (Vec<_>, Vec<_>) = round.into_iter().unzip();
     for (page, ticket) in handle.scan_round(scans).await.into_iter().zip(tickets) {
-        let page = submit::check_page(&handle.access().link(&link).running("scan"), page);
+        let page =
+            submit::check_page(&handle.access().link(&link).running("scan"), page).and_then(PageReply::into_keys);
         send_to_client(&link, &ServerFrame::ScanPage { ticket, page });
     }
 }

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 
 use super::Handle;
 use crate::data::consistency::Level;
-use crate::data::op::{Request, RequestError, Response, ScanPage};
+use crate::data::op::{Request, RequestError, Response};
 use crate::data::terms::Terms;
 use crate::host::call::Part;
 use crate::host::feed::CursorMemory;
@@ -19,6 +19,7 @@ use crate::node::flush::FlushOrder;
 use crate::node::flush::barrier::Barrier;
 use crate::node::health::HealthBoard;
 use crate::ring::view::View;
+use crate::wire::page_reply::PageReply;
 
 impl Member for Handle {
     fn shared(&self) -> Arc<dyn Member> {
@@ -49,11 +50,11 @@ impl Member for Handle {
         Handle::lost(self, mutation)
     }
 
-    fn flush(&self, order: Arc<FlushOrder>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>> {
+    fn flush(&self, order: Arc<FlushOrder>) -> BoxFuture<'_, Vec<Result<PageReply, RequestError>>> {
         Box::pin(self.flush_lanes(order))
     }
 
-    fn feed(&self, round: Arc<Round>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>> {
+    fn feed(&self, round: Arc<Round>) -> BoxFuture<'_, Vec<Result<PageReply, RequestError>>> {
         Box::pin(self.feed_lanes(round))
     }
 

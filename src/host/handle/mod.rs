@@ -25,7 +25,7 @@ use crate::data::choices::Choices;
 use crate::data::consistency::{Level, Receipt};
 use crate::data::failure::{Busy, Invalid, Overload};
 use crate::data::id::{Incarnation, Namespace, NodeId, OpId, Partition};
-use crate::data::op::{Key, KeyLocation, Op, Request, RequestError, Response, ScanPage, ScanRequest};
+use crate::data::op::{Key, KeyLocation, Op, Request, RequestError, Response, ScanRequest};
 use crate::data::terms::Terms;
 use crate::host::access::Access;
 use crate::host::control::ControlPort;
@@ -51,6 +51,7 @@ use crate::ring::view::View;
 use crate::wire::fault::{FaultOrder, FaultStatus};
 use crate::wire::frame::Class;
 use crate::wire::message::Refusal;
+use crate::wire::page_reply::PageReply;
 use crate::wire::peer_frame::{MessageBatch, PeerFrame};
 use crate::wire::shard_message::Message;
 use crate::wire::status::KeyStatus;
@@ -366,7 +367,7 @@ impl Handle {
     }
 
     /// Returns one page of the keys in one partition, as read from one owner.
-    pub async fn scan(&self, scan: ScanRequest) -> Result<ScanPage, RequestError> {
+    pub async fn scan(&self, scan: ScanRequest) -> Result<PageReply, RequestError> {
         if let Some(link) = self.proxy_link(scan.partition) {
             return self.proxy_scan(&link, scan).await;
         }
@@ -636,7 +637,7 @@ mod tests {
 
     #[test]
     fn a_starting_node_refuses_peer_requests_and_queues_other_messages() {
-        let scan = ScanRequest { partition: Partition(3), after: None, limit: 1, timeout_us: 1, majority: false };
+        let scan = ScanRequest { limit: 1, timeout_us: 1, majority: false, ..ScanRequest::new(Partition(3)) };
         let asked = PeerMessage { partition: Partition(3), body: Body::Scan { ticket: 7, scan } };
         let report =
             PeerMessage { partition: Partition(4), body: Body::Report { seen: Context::default(), answer: true } };

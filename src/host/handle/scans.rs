@@ -6,16 +6,17 @@ use futures_util::future::join_all;
 use tokio::sync::oneshot;
 
 use super::Handle;
-use crate::data::op::{RequestError, ScanPage, ScanRequest};
+use crate::data::op::{RequestError, ScanRequest};
 use crate::host::clock;
 use crate::host::inbox::Arrival;
 use crate::host::reply::ScanReplyTo;
 use crate::node::feed::Round;
 use crate::node::flush::FlushOrder;
+use crate::wire::page_reply::PageReply;
 
 impl Handle {
     /// Returns the pages for `scans`, in the same order.
-    pub(crate) async fn scan_round(&self, scans: Vec<ScanRequest>) -> Vec<Result<ScanPage, RequestError>> {
+    pub(crate) async fn scan_round(&self, scans: Vec<ScanRequest>) -> Vec<Result<PageReply, RequestError>> {
         if self.has_departed() {
             let proxied: Vec<_> = scans.into_iter().map(|scan| self.scan(scan)).collect();
             return join_all(proxied).await;
@@ -29,7 +30,7 @@ impl Handle {
         pages
     }
 
-    pub(super) async fn flush_lanes(&self, order: Arc<FlushOrder>) -> Vec<Result<ScanPage, RequestError>> {
+    pub(super) async fn flush_lanes(&self, order: Arc<FlushOrder>) -> Vec<Result<PageReply, RequestError>> {
         if let Some(error) = self.outage() {
             return vec![Err(error)];
         }
@@ -42,7 +43,7 @@ impl Handle {
         join_all(answers).await.into_iter().map(|answer| answer.unwrap_or_else(|_| Err(self.stopping()))).collect()
     }
 
-    pub(super) async fn feed_lanes(&self, round: Arc<Round>) -> Vec<Result<ScanPage, RequestError>> {
+    pub(super) async fn feed_lanes(&self, round: Arc<Round>) -> Vec<Result<PageReply, RequestError>> {
         if let Some(error) = self.lanes().iter().find_map(|lane| self.refusal(lane)) {
             return vec![Err(error)];
         }

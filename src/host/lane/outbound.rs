@@ -18,10 +18,12 @@ use crate::host::reply::{ANSWER_BYTES_MAX, reply_bytes};
 use crate::net::link::Route;
 use crate::node::effects::{Effects, Outgoing};
 use crate::node::scheduler::Work;
+use crate::wire::codec;
 use crate::wire::feed::{self, FeedBody};
 use crate::wire::frame::{Class, FrameError};
 use crate::wire::levels::LevelBody;
 use crate::wire::message::{Body, Refusal, Rows, row_bytes};
+use crate::wire::page_reply::PageReply;
 use crate::wire::peer_frame::{MessageBatch, PeerFrame};
 use crate::wire::serial::{Forwarded, Question, SerialBody};
 use crate::wire::shard_message::Message;
@@ -278,9 +280,10 @@ pub(crate) fn encoded_size(message: &Message) -> usize {
         Body::Scan { .. } => 48,
         Body::AskTallied { op_ids, .. } => 64 + 17 * op_ids.len(),
         Body::Tallied { dots: Some(dots), .. } => 64 + 36 * dots.len(),
-        Body::ScanReply { page: Ok(told), .. } => {
-            told.page.keys.iter().fold(64, |sum, (key, _)| sum + 16 + key.bytes.len())
-        }
+        Body::ScanReply { page: Ok(told), .. } => match &told.page {
+            PageReply::Keys(page) => page.keys.iter().fold(64, |sum, (key, _)| sum + 16 + key.bytes.len()),
+            other => 64 + codec::encoded_len(other),
+        },
         // Each page gets a frame of its own.
         Body::PullReply { .. } | Body::SyncPage { .. } => FRAME_MESSAGES_BYTES,
         _ => 128,

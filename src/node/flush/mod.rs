@@ -23,10 +23,11 @@ use super::io::RequestTicket;
 use crate::data::clock::Now;
 use crate::data::flush::Cutoff;
 use crate::data::id::{Namespace, NodeId, OpId, Partition, mix64};
-use crate::data::op::{Outcome, RequestError, Response, ScanPage, ScanRequest};
+use crate::data::op::{Outcome, RequestError, Response, ScanRequest};
 use crate::storage::StoreError;
 use crate::wire::flush::{FlushNews, FlushRecord, PauseRequest};
 use crate::wire::levels::LevelBody;
+use crate::wire::page_reply::PageReply;
 use barrier::Barrier;
 use gate::{Gate, QueueId};
 use pause::{Drain, Pause};
@@ -117,7 +118,7 @@ struct Requests {
     removals: BTreeMap<RequestTicket, (Purpose, Removal)>,
     scans: BTreeMap<RequestTicket, JobId>,
     responses: Vec<(RequestTicket, Response)>,
-    pages: Vec<(RequestTicket, Result<ScanPage, RequestError>)>,
+    pages: Vec<(RequestTicket, Result<PageReply, RequestError>)>,
 }
 
 impl Requests {
@@ -206,7 +207,7 @@ impl Flushes {
             }
             FlushOrder::Cancel { id } => {
                 self.resume_members(cx, *id);
-                cx.out.pages.push((ticket, Ok(empty_page())));
+                cx.out.pages.push((ticket, Ok(PageReply::Flushed)));
             }
         }
     }
@@ -353,7 +354,7 @@ impl Flushes {
         let now_us = cx.now.mono_us;
         for (ticket, page) in std::mem::take(&mut self.requests.pages) {
             let Some(id) = self.requests.scans.remove(&ticket) else { continue };
-            self.update_sweep(id, |sweep| sweep.take_page(page, now_us));
+            self.update_sweep(id, |sweep| sweep.take_page(page.and_then(PageReply::into_keys), now_us));
         }
         for (ticket, response) in std::mem::take(&mut self.requests.responses) {
             let Some((purpose, mut removal)) = self.requests.removals.remove(&ticket) else { continue };
@@ -456,7 +457,7 @@ impl Flushes {
                 Some(error) if is_late => Err(not_applied(error.clone())),
                 _ => return true,
             };
-            out.pages.push((client.ticket, result.map(|()| empty_page())));
+            out.pages.push((client.ticket, result.map(|()| PageReply::Flushed)));
             false
         });
     }
@@ -465,10 +466,6 @@ impl Flushes {
 /// Returns the other members that may serve clients now or later.
 fn peers(cx: &ShardContext) -> Vec<NodeId> {
     cx.view.peers_of(cx.options.me).map(|member| member.id).filter(|peer| cx.view.is_active(*peer)).collect()
-}
-
-fn empty_page() -> ScanPage {
-    ScanPage { keys: Vec::new(), next: None }
 }
 
 fn takeover_us(cx: &ShardContext) -> u64 {

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::barrier::{Databases, Guard};
-use super::{FLUSHES_MAX, Flushes, JobId, empty_page, peers, send};
+use super::{FLUSHES_MAX, Flushes, JobId, peers, send};
 use crate::data::collect::CollectTree;
 use crate::data::id::{Namespace, NodeId, Partition};
 use crate::data::op::{Key, RequestError};
@@ -20,6 +20,7 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::RequestTicket;
 use crate::ring::view::View;
 use crate::wire::flush::{FlushNews, PauseRequest};
+use crate::wire::page_reply::PageReply;
 
 /// A flush waits for the members' reports for a quarter of its timeout, within these bounds.
 const WAIT_US_MIN: u64 = 500_000;
@@ -211,7 +212,7 @@ impl Flushes {
                     "{} is still running commands that began before the flush",
                     cx.view.name_of(*node)
                 ))),
-                None => Ok(empty_page()),
+                None => Ok(PageReply::Flushed),
             };
             cx.out.pages.push((drain.ticket, result));
             false

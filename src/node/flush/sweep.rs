@@ -7,10 +7,9 @@ use super::removal::ALL_PARTS;
 use crate::data::consistency::{Consistency, Level};
 use crate::data::flush::KeyPart;
 use crate::data::id::Partition;
-use crate::data::op::{Key, RequestError, ScanPage, ScanRequest};
+use crate::data::op::{Key, RequestError, ScanMode, ScanPage, ScanRequest};
 use crate::data::types::Type;
 use crate::ring::view::View;
-use crate::wire::carriers::scan::ScanMode;
 use crate::wire::flush::FlushRecord;
 
 /// The first page is short, so that all partitions of a small database fit into one round.
@@ -91,18 +90,16 @@ impl Sweep {
     pub fn list(&mut self, partition: Partition, record: &FlushRecord, view: &View, timeout_us: u64) -> ScanRequest {
         self.stage = Stage::Listing;
         let read = possible(record.consistency, view).read;
-        let scan = ScanRequest {
+        ScanRequest {
             partition,
             after: self.after,
             limit: self.limit,
             timeout_us,
             majority: read != Level::Count(1),
-        };
-        let scan = match record.namespace {
-            Some(namespace) => scan.in_namespace(namespace),
-            None => scan.in_every_namespace(),
-        };
-        scan.in_mode(ScanMode::Stored, read.needed(view.layout.replicas))
+            namespace: record.namespace,
+            mode: ScanMode::Stored,
+            owners_min: read.needed(view.layout.replicas),
+        }
     }
 
     /// Returns the consistency of a removal. Only owners count, because a fallback node does not know a key's entries. At

@@ -4,13 +4,13 @@ use super::Shard;
 use crate::data::clock::Now;
 use crate::data::context::{Context, Interval};
 use crate::data::id::{Incarnation, NodeId, Partition};
-use crate::data::op::ScanRequest;
+use crate::data::op::{ScanMode, ScanRequest};
 use crate::node::feed::ROUND_ENTRIES_MAX;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::{Overlay, Replica};
 use crate::storage::StoreError;
-use crate::wire::carriers::scan::ScanMode;
 use crate::wire::feed::{Answer, Folded, Position, Question};
+use crate::wire::page_reply::PageReply;
 
 /// A page ends early if its log entries are larger than this on average.
 const ENTRY_BYTES: usize = 256;
@@ -140,12 +140,20 @@ impl Shard {
         let spare = dots.iter().fold(limit, |left, interval| left - interval.count() as u32);
         // This replica has all dots of the cursor, so each key that its rows lack is absent or has a dot that is yet to come.
         if let Some(hash) = unlisted.filter(|_| spare > 0) {
-            let scan =
-                ScanRequest { partition, after: hash.checked_sub(1), limit: spare, timeout_us: 0, majority: false };
-            let scan = scan.in_namespace(question.namespace).in_mode(ScanMode::Short, 0);
+            let scan = ScanRequest {
+                partition,
+                after: hash.checked_sub(1),
+                limit: spare,
+                timeout_us: 0,
+                majority: false,
+                namespace: Some(question.namespace),
+                mode: ScanMode::Short,
+                owners_min: 0,
+            };
             let Ok(told) = self.serve_scan_page(now, &scan, overlay)? else { return Ok(Answer::Declined) };
-            unlisted = told.page.next.and_then(|last| last.checked_add(1));
-            keys.extend(told.page.keys.into_iter().map(|(key, _)| key.bytes));
+            let PageReply::Keys(page) = told.page else { return Ok(Answer::Declined) };
+            unlisted = page.next.and_then(|last| last.checked_add(1));
+            keys.extend(page.keys.into_iter().map(|(key, _)| key.bytes));
         }
         keys.sort_unstable();
         keys.dedup();

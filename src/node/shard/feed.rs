@@ -13,10 +13,10 @@ use crate::node::feed::{Answers, Questions, Round, Work};
 use crate::node::io::RequestTicket;
 use crate::node::replica::Overlay;
 use crate::storage::StoreError;
-use crate::wire::carriers::scan::feed_page;
 use crate::wire::feed::{Answer, FeedBody, Position};
 use crate::wire::levels::LevelBody;
 use crate::wire::message::Ticket;
+use crate::wire::page_reply::PageReply;
 
 /// The most rounds that one shard runs at once.
 const ROUNDS_MAX: usize = 256;
@@ -203,7 +203,7 @@ impl Shard {
             }
         }
         if pending.open.is_empty() {
-            out.pages.push((pending.client, Ok(feed_page(&pending.answers))));
+            out.pages.push((pending.client, Ok(PageReply::Changes(pending.answers))));
         } else {
             self.feeds.insert(ticket, pending);
         }

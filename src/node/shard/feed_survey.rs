@@ -9,10 +9,10 @@ use crate::node::effects::Effects;
 use crate::node::io::RequestTicket;
 use crate::node::replica::Overlay;
 use crate::storage::StoreError;
-use crate::wire::carriers::scan::feed_page;
 use crate::wire::feed::{FeedBody, Summary, digest};
 use crate::wire::levels::LevelBody;
 use crate::wire::message::Ticket;
+use crate::wire::page_reply::PageReply;
 
 #[derive(Default)]
 pub(super) struct Surveys {
@@ -39,7 +39,7 @@ impl PendingSurvey {
 }
 
 fn reply(client: RequestTicket, summary: Option<Summary>, out: &mut Effects) {
-    out.pages.push((client, Ok(feed_page(&summary))));
+    out.pages.push((client, Ok(PageReply::Survey(summary))));
 }
 
 impl Surveys {

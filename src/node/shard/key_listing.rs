@@ -8,7 +8,7 @@ use std::ops::Bound::{Excluded, Included};
 
 use crate::data::clock::AsOf;
 use crate::data::object::Object;
-use crate::data::op::{Key, ScanPage, ScanRequest};
+use crate::data::op::{FULL_PAGE_KEYS, Key, ScanMode, ScanPage, ScanRequest};
 use crate::data::path::{Component, Path, parse_row_key, row_prefix, split_row_key};
 use crate::data::row::Row;
 use crate::data::types::Type;
@@ -16,7 +16,6 @@ use crate::node::coordinator::plan;
 use crate::node::replica::{Overlay, corrupt, decode, try_scan, upper_bound};
 use crate::node::replies::REPLIES;
 use crate::storage::{Extent, Space, StoreError};
-use crate::wire::carriers::scan::{FULL_PAGE_KEYS, ScanMode};
 use crate::wire::flush::FlushRecord;
 use crate::wire::message::PAGE_BYTES;
 
@@ -175,7 +174,7 @@ impl Page<'_> {
     /// Ends the page if it is full, unless the next key has the same `hash` as the last. Returns true if it has ended.
     fn ends_before(&mut self, hash: u64) -> bool {
         let keys = self.scan.page_keys();
-        let divisor = if self.scan.mode() != ScanMode::Full { FULL_PAGE_KEYS.div_ceil(keys) as usize } else { 1 };
+        let divisor = if self.scan.mode != ScanMode::Full { FULL_PAGE_KEYS.div_ceil(keys) as usize } else { 1 };
         let is_full = self.page.keys.len() >= keys as usize
             || self.rows * divisor >= SCAN_ROWS_MAX
             || self.read_bytes * divisor > SCAN_BYTES_MAX

@@ -6,7 +6,7 @@ use crate::data::consistency::{Consistency, Level};
 use crate::data::context::Context;
 use crate::data::flush::Cutoff;
 use crate::data::id::NodeId;
-use crate::data::op::{Key, Op, Reply, Request, RequestError, ScanPage, ScanRequest};
+use crate::data::op::{Key, Op, Reply, Request, RequestError, ScanMode, ScanPage, ScanRequest};
 use crate::data::types::Type;
 use crate::node::coordinator::{Attachment, Origin};
 use crate::node::effects::Effects;
@@ -16,11 +16,11 @@ use crate::node::io::RequestTicket;
 use crate::node::replica::Overlay;
 use crate::node::scan::{Merged, PageCollector, merge};
 use crate::storage::StoreError;
-use crate::wire::carriers::scan::{ScanMode, cutoff_page};
 use crate::wire::message::{Body, Ticket, ToldPage};
 
 use super::{Shard, reply};
 use crate::node::coordinator::not_in_layout;
+use crate::wire::page_reply::PageReply;
 
 /// A client's request for one page of keys, which this shard is coordinating.
 pub(super) struct PendingScan {
@@ -131,8 +131,10 @@ impl Shard {
             return Ok(());
         }
         // As for a read, a level above a majority would have to include the absent members that have held the partition.
-        let missing =
-            self.view.absent_holders(partition).filter(|_| scan.owners_min() > self.view.owner_count() / 2 + 1);
+        let missing = self
+            .view
+            .absent_holders(partition)
+            .filter(|_| usize::from(scan.owners_min) > self.view.owner_count() / 2 + 1);
         let missing: Vec<String> = missing.map(|node| self.view.name_of(node).to_owned()).collect();
         if !missing.is_empty() {
             let reachable = up.len() as u8;
@@ -148,7 +150,7 @@ impl Shard {
             _ => self.view.owners(partition).count(),
         };
         let deadline_us = now.mono_us.saturating_add(scan.timeout_us.min(self.options.settle_us));
-        let collector = PageCollector::new(owners, up).at_least(scan.owners_min().min(owners));
+        let collector = PageCollector::new(owners, up).at_least(usize::from(scan.owners_min).min(owners));
         let scanning = PendingScan {
             ticket,
             scan,
@@ -215,14 +217,22 @@ impl Shard {
                 return Ok(());
             }
         };
-        if scanning.scan.mode() == ScanMode::Cutoff {
-            let keys = pages.into_iter().flat_map(|page| page.keys).collect();
-            out.pages.push((scanning.ticket, Ok(ScanPage { keys, next: None })));
+        if scanning.scan.mode == ScanMode::Cutoff {
+            let cutoff =
+                pages.into_iter().try_fold(Cutoff::default(), |all, page| page.into_cutoff().map(|own| all.join(own)));
+            out.pages.push((scanning.ticket, cutoff.map(PageReply::Cutoff)));
             return Ok(());
         }
+        let pages: Vec<ScanPage> = match pages.into_iter().map(PageReply::into_keys).collect() {
+            Ok(pages) => pages,
+            Err(error) => {
+                out.pages.push((scanning.ticket, Err(error)));
+                return Ok(());
+            }
+        };
         let owners = pages.len() as u8;
         let mut merged = merge(pages);
-        if scanning.scan.mode() == ScanMode::Stored {
+        if scanning.scan.mode == ScanMode::Stored {
             // A flush must also complete a removal that too few owners have. Its last pass ignores the listed type.
             merged.keys.iter_mut().for_each(|(_, kind)| *kind = kind.or(Some(Type::String)));
         }
@@ -328,7 +338,7 @@ impl Shard {
                     // Keep waiting for an owner that is slow but responsive: it may hold keys that no other page lists.
                     let is_silent = |node: &NodeId| self.coordinator.peers.is_unresponsive(*node);
                     // A scan whose level is not met yet could only fail, so it uses all of its timeout.
-                    let is_unmet = scanning.scan.owners_min() > 1 && collector.falls_short().is_some();
+                    let is_unmet = scanning.scan.owners_min > 1 && collector.falls_short().is_some();
                     let must_end = collector.hurry() && !is_unmet && collector.awaited().iter().all(is_silent) || late;
                     scanning.due_us = scanning.deadline_us.min(now.mono_us + self.options.stand_in_after_us);
                     self.advance_scan(now, asked, scanning, must_end, overlay, out)?;
@@ -371,7 +381,7 @@ impl Shard {
 
     /// Reads what this replica's page for a scan reads.
     pub(crate) fn rehearse_scan(&self, now: Now, scan: &ScanRequest, overlay: &Overlay) -> Result<(), StoreError> {
-        if scan.mode() == ScanMode::Cutoff {
+        if scan.mode == ScanMode::Cutoff {
             return Ok(());
         }
         self.key_lister.rehearse(overlay, scan, AsOf { wall_ms: now.wall_ms, floor: Hlc(0) })
@@ -392,12 +402,12 @@ impl Shard {
         if !is_filling && self.view.is_holder(scan.partition, self.options.me) {
             let is_bootstrapping = self.replica.is_bootstrapping(overlay, scan.partition)?;
             let as_of = self.replica.as_of(overlay, now, scan.partition)?;
-            let page = match scan.mode() {
-                ScanMode::Cutoff => cutoff_page(&Cutoff::of(&self.replica.state(overlay, scan.partition)?.seen)),
-                ScanMode::Stored => self.key_lister.page(overlay, scan, as_of, &[])?,
+            let page = match scan.mode {
+                ScanMode::Cutoff => PageReply::Cutoff(Cutoff::of(&self.replica.state(overlay, scan.partition)?.seen)),
+                ScanMode::Stored => PageReply::Keys(self.key_lister.page(overlay, scan, as_of, &[])?),
                 ScanMode::Full | ScanMode::Short => {
                     let flushes: Vec<_> = self.background.flushes.records(scan.partition).collect();
-                    self.key_lister.page(overlay, scan, as_of, &flushes)?
+                    PageReply::Keys(self.key_lister.page(overlay, scan, as_of, &flushes)?)
                 }
             };
             return Ok(Ok(ToldPage { page, novice: is_bootstrapping }));
@@ -411,6 +421,6 @@ impl Shard {
 fn end(scanning: PendingScan, out: &mut Effects) {
     if let Stage::Reading { merged, .. } = scanning.stage {
         let keys = merged.keys.into_iter().filter_map(|(key, kind)| Some((key, kind?))).collect();
-        out.pages.push((scanning.ticket, Ok(ScanPage { keys, next: merged.next })));
+        out.pages.push((scanning.ticket, Ok(PageReply::Keys(ScanPage { keys, next: merged.next }))));
     }
 }

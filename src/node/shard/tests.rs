@@ -101,9 +101,10 @@ impl Node {
     fn count(&mut self, limit: u32, mut before: Option<Event>) -> usize {
         let (partition, mut after, mut count) = (self.shard.view.partition_of(b"t"), None, 0);
         loop {
-            let scan = ScanRequest { partition, after, limit, timeout_us: 1_000_000, majority: false };
+            let scan =
+                ScanRequest { after, limit, timeout_us: 1_000_000, majority: false, ..ScanRequest::new(partition) };
             let inputs = before.take().into_iter().chain([Event::Scan { ticket: 2, scan }]);
-            let page = self.run(1, inputs).pages.remove(0).1.unwrap();
+            let page = self.run(1, inputs).pages.remove(0).1.unwrap().into_keys().unwrap();
             assert!(page.keys.len() <= limit as usize);
             (after, count) = (page.next, count + page.keys.len());
             if after.is_none() {

@@ -7,7 +7,9 @@ use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
 use crate::data::flush::{Cutoff, FlushOp, KeyPart};
 use crate::data::id::{Incarnation, Namespace, NodeId, Partition};
-use crate::data::op::{Condition, DeadlineCondition, Op, Reply, RequestError, ScanPage, ScanRequest, SetExpiry};
+use crate::data::op::{
+    Condition, DeadlineCondition, Op, Reply, RequestError, ScanMode, ScanPage, ScanRequest, SetExpiry,
+};
 use crate::data::terms::Terms;
 use crate::node::effects::{Effects, Outgoing};
 use crate::node::event::{Event, News};
@@ -19,14 +21,18 @@ use crate::node::shard::Shard;
 use crate::ring::record::{Change, Phase, Record};
 use crate::ring::view::View;
 use crate::storage::{Space, Storage};
-use crate::wire::carriers::scan::{ScanMode, cutoff_in};
 use crate::wire::flush::{FlushRecord, PauseRequest};
 use crate::wire::joined::Joined;
+use crate::wire::page_reply::PageReply;
 use crate::wire::peer_frame::{MessageBatch, PeerFrame};
 
-fn scan(cluster: &mut Cluster, mode: ScanMode, owners: u8) -> ScanPage {
-    let scan = ScanRequest { partition: Partition(0), after: None, limit: 1, timeout_us: 1_000_000, majority: true };
-    cluster.deliver(0, Event::Scan { ticket: 0, scan: scan.in_mode(mode, owners) });
+fn scan(cluster: &mut Cluster, mode: ScanMode, owners_min: u8) -> ScanPage {
+    ask_owners(cluster, mode, owners_min).into_keys().unwrap()
+}
+
+fn ask_owners(cluster: &mut Cluster, mode: ScanMode, owners_min: u8) -> PageReply {
+    let scan = ScanRequest { limit: 1, timeout_us: 1_000_000, ..ScanRequest::new(Partition(0)) };
+    cluster.deliver(0, Event::Scan { ticket: 0, scan: ScanRequest { mode, owners_min, ..scan } });
     while cluster.pages.is_empty() {
         cluster.tick(10);
     }
@@ -34,7 +40,7 @@ fn scan(cluster: &mut Cluster, mode: ScanMode, owners: u8) -> ScanPage {
 }
 
 fn cutoff(cluster: &mut Cluster) -> Cutoff {
-    cutoff_in(&scan(cluster, ScanMode::Cutoff, 2)).unwrap()
+    ask_owners(cluster, ScanMode::Cutoff, 2).into_cutoff().unwrap()
 }
 
 fn flush(cluster: &mut Cluster, key: &str, cutoff: &Cutoff) {
@@ -404,13 +410,7 @@ fn a_round_asks_each_node_once_for_all_partitions() {
     for number in 0..20 {
         cluster.run(0, &format!("k{number}"), put("v"));
     }
-    let scan = |number| ScanRequest {
-        partition: Partition(number),
-        after: None,
-        limit: 20,
-        timeout_us: 1_000_000,
-        majority: true,
-    };
+    let scan = |number| ScanRequest { limit: 20, timeout_us: 1_000_000, ..ScanRequest::new(Partition(number)) };
     let round = Event::ScanRound((0..PARTITIONS).map(|number| (u64::from(number), scan(number))).collect());
     let (_, shard, store) = &mut cluster.nodes[0];
     let (mut out, read) = (Effects::new(shard.epoch()), store.read.get());
@@ -438,5 +438,5 @@ fn a_round_asks_each_node_once_for_all_partitions() {
     cluster.cut.extend((1..4).map(|to| (0, to)));
     out.own_pages.into_iter().for_each(|page| cluster.deliver(0, Event::OwnPage(page)));
     assert_eq!(cluster.pages.len(), usize::from(PARTITIONS));
-    assert_eq!(cluster.pages.drain(..).map(|page| page.keys.len()).sum::<usize>(), 20);
+    assert_eq!(cluster.pages.drain(..).map(|page| page.into_keys().unwrap().keys.len()).sum::<usize>(), 20);
 }

@@ -77,7 +77,7 @@ use crate::data::clock::Now;
 use crate::data::consistency::{Consistency, Receipt};
 use crate::data::failure::Busy;
 use crate::data::id::{Incarnation, NodeId, OpId};
-use crate::data::op::{Condition, Key, Op, Reply, Request, Response, ScanPage, SetExpiry};
+use crate::data::op::{Condition, Key, Op, Reply, Request, Response, SetExpiry};
 use crate::data::path::key_prefix;
 use crate::data::terms::{Proof, Terms};
 use crate::data::unit::Action;
@@ -89,6 +89,7 @@ use crate::storage::{self, Batch, MemoryStore, Space, Storage, StoreError, Visit
 use crate::wire::codec::encoded_len;
 use crate::wire::control::HandoverBody;
 use crate::wire::message::{Body, Refusal};
+use crate::wire::page_reply::PageReply;
 use crate::wire::shard_message::Message;
 use envelope::Envelope;
 
@@ -232,7 +233,7 @@ struct Cluster {
     remember: bool,
     requests: u64,
     answers: BTreeMap<RequestTicket, (Response, Proof)>,
-    pages: Vec<ScanPage>,
+    pages: Vec<PageReply>,
     /// The size of the largest read reply or repair so far, in bytes.
     largest_rows: usize,
     /// The keyspace events of all nodes.

@@ -208,9 +208,9 @@ fn a_stored_reply_is_not_listed_and_ends_with_its_operation_id() {
     attempt(&mut cluster, 0, &request);
     assert_eq!(cluster.rows(1), 2);
     assert!(!cluster.nodes[1].1.replica().loaded(Partition(0)).unwrap().ends, "writes need no expiry checks");
-    let scan = ScanRequest { partition: Partition(0), after: None, limit: 10, timeout_us: 1_000_000, majority: true };
-    cluster.deliver(1, Event::Scan { ticket: 0, scan: scan.in_every_namespace() });
-    assert_eq!(cluster.pages[0].keys, [(Key::new("k"), Type::String)]);
+    let scan = ScanRequest { limit: 10, timeout_us: 1_000_000, ..ScanRequest::new(Partition(0)) };
+    cluster.deliver(1, Event::Scan { ticket: 0, scan: ScanRequest { namespace: None, ..scan } });
+    assert_eq!(cluster.pages[0].clone().into_keys().unwrap().keys, [(Key::new("k"), Type::String)]);
     (0..900).for_each(|_| cluster.tick(1_000));
     assert_eq!(cluster.rows(1), 1);
 }

@@ -100,11 +100,10 @@ fn a_scan_lists_the_key() {
     for node in [1, 2] {
         let mut cluster = after_lost_decision(put("v"));
         cluster.mark_leader_down();
-        let scan =
-            ScanRequest { partition: Partition(0), after: None, limit: 10, timeout_us: 2_000_000, majority: true };
+        let scan = ScanRequest { limit: 10, ..ScanRequest::new(Partition(0)) };
         cluster.deliver(node, Event::Scan { ticket: 0, scan });
         (0..200).for_each(|_| cluster.tick(10));
-        assert_eq!(cluster.pages[0].keys.len(), 1);
+        assert_eq!(cluster.pages[0].clone().into_keys().unwrap().keys.len(), 1);
     }
 }
 
@@ -176,7 +175,7 @@ fn the_replies_of_all_owners_do_not_replace_the_decision() {
 fn a_scan_of_a_majority_fails_without_the_decision() {
     let mut cluster = Cluster { scan_errors: Some(Vec::new()), ..after_lost_decision(put("v")) };
     cluster.mark_leader_down();
-    let scan = ScanRequest { partition: Partition(0), after: None, limit: 10, timeout_us: 2_000_000, majority: true };
+    let scan = ScanRequest { limit: 10, ..ScanRequest::new(Partition(0)) };
     cluster.deliver(1, Event::Scan { ticket: 0, scan });
     cluster.lose_serial_messages(3);
     assert_eq!(cluster.scan_errors.unwrap().len(), 1, "{:?}", cluster.pages);

@@ -13,7 +13,7 @@ use crate::api::resp::{RespOptions, connection, lane_interpreter};
 use crate::data::clock::Now;
 use crate::data::collect::CollectTree;
 use crate::data::id::{NodeId, OpId, Partition};
-use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanPage, ScanRequest};
+use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanRequest};
 use crate::data::path::key_hash;
 use crate::data::terms::Terms;
 use crate::host::call::Part;
@@ -37,6 +37,7 @@ use crate::ring::view::View;
 use crate::sim::random::Random;
 use crate::sim::world::World;
 use crate::sim::world::frontends::Process;
+use crate::wire::page_reply::PageReply;
 use crate::wire::status::NodeStatus;
 
 /// The frontend of one process. Dropping it is the crash of that process.
@@ -58,7 +59,7 @@ pub(super) struct Frontend {
     pub pops: Vec<OpId>,
 }
 
-type Pages = Vec<Result<ScanPage, RequestError>>;
+type Pages = Vec<Result<PageReply, RequestError>>;
 
 struct Running {
     reply: Reply,
@@ -329,7 +330,7 @@ impl Backend for Node {
         Member::lost(self, mutation)
     }
 
-    async fn scan(&self, scan: ScanRequest) -> Result<ScanPage, RequestError> {
+    async fn scan(&self, scan: ScanRequest) -> Result<PageReply, RequestError> {
         self.scan_round(vec![scan]).await.remove(0)
     }
 

@@ -13,6 +13,7 @@ use crate::node::feed::Round;
 use crate::node::flush::FlushOrder;
 use crate::sim::check::scans;
 use crate::sim::random::Random;
+use crate::wire::page_reply::PageReply;
 
 /// Maximum pause between two scan requests.
 const REST_US: u64 = 300_000;
@@ -27,7 +28,7 @@ pub struct Scans {
     next: u64,
     asked: BTreeMap<u64, Scan>,
     /// The scans of the Redis frontends, each with its reply once that has arrived. Their clients check the results.
-    of_frontends: BTreeMap<u64, Option<Result<ScanPage, RequestError>>>,
+    of_frontends: BTreeMap<u64, Option<Result<PageReply, RequestError>>>,
     /// The latest simulated time at which a node had an unfinished flush of each database.
     flushing_us: BTreeMap<Option<Namespace>, u64>,
 }
@@ -74,7 +75,7 @@ impl World {
     /// Requests a page of the keys of all databases that needs a majority of the owners. Returns the request's ticket.
     pub fn ask_page(&mut self, node: usize, partition: Partition, after: Option<u64>, limit: u32) -> u64 {
         let request =
-            ScanRequest { partition, after, limit, timeout_us: TIMEOUT_US, majority: true }.in_every_namespace();
+            ScanRequest { after, limit, timeout_us: TIMEOUT_US, namespace: None, ..ScanRequest::new(partition) };
         let ticket = self.scans.next;
         self.scans.next += 1;
         self.scans.asked.insert(ticket, Scan { request: request.clone(), begun_us: self.now_us, answer: None });
@@ -146,14 +147,14 @@ impl World {
     }
 
     /// Returns the pages of a round once all have arrived.
-    pub(crate) fn take_round(&mut self, tickets: &[u64]) -> Option<Vec<Result<ScanPage, RequestError>>> {
+    pub(crate) fn take_round(&mut self, tickets: &[u64]) -> Option<Vec<Result<PageReply, RequestError>>> {
         let pages = &mut self.scans.of_frontends;
         let is_complete = tickets.iter().all(|ticket| pages[ticket].is_some());
         is_complete.then(|| tickets.iter().filter_map(|ticket| pages.remove(ticket)?).collect())
     }
 
     /// Records a node's reply to a scan request and checks it.
-    pub(super) fn take_page(&mut self, at: usize, ticket: u64, answer: Result<ScanPage, RequestError>) {
+    pub(super) fn take_page(&mut self, at: usize, ticket: u64, answer: Result<PageReply, RequestError>) {
         self.trace.line(|| format!("{:>10} {at} returns page {ticket:x}: {answer:?}", self.now_us));
         let name = if answer.is_ok() { "sim_pages_told" } else { "sim_pages_refused" };
         self.count(name, 1);
@@ -165,7 +166,7 @@ impl World {
             return self
                 .violate("scans", format!("node {at} answered scan {ticket:x}, which is unknown or already answered"));
         };
-        scan.answer = Some(answer);
+        scan.answer = Some(answer.and_then(PageReply::into_keys));
         if let Err(message) = scans::judge(self, &self.scans.asked[&ticket]) {
             self.violate("scans", format!("node {at} {message}"));
         }

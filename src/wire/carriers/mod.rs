@@ -7,11 +7,8 @@
 //! |---|---|---|
 //! | `first_reply` | the reply to a write, for its retries | a delta's anchor, a log entry's row, or further operation IDs |
 //! | `resets` | the increments that an owner has reset | further incarnations in `PlacementReport::seen` |
-//! | `scan` | the namespace of a key scan | the top bytes of the limit |
-//! | `scan` | a result of the change feed | the only key of a `ScanPage` |
 //! | `probe` | a probe of a peer's health | `Body::AskTallied` without operation IDs |
 
 pub(crate) mod first_reply;
 pub(crate) mod probe;
 mod resets;
-pub(crate) mod scan;

@@ -12,11 +12,11 @@ use crate::api::resp::cluster::placement::Placement;
 use crate::api::resp::plan::{RequestOptions, Scope};
 use crate::data::flush::Cutoff;
 use crate::data::id::{Namespace, Partition};
-use crate::data::op::{RequestError, ScanPage, ScanRequest};
+use crate::data::op::{FULL_PAGE_KEYS, RequestError, ScanMode, ScanPage, ScanRequest};
 use crate::data::scan_rounds::NARROW_ROUND;
 use crate::host::access::Caller;
 use crate::host::submit;
-use crate::wire::carriers::scan::{FULL_PAGE_KEYS, ScanMode, cutoff_in};
+use crate::wire::page_reply::PageReply;
 
 /// The most partitions in a round of short pages.
 pub(in crate::api) const WIDE_ROUND: u16 = 1_024;
@@ -71,7 +71,7 @@ impl<'a, B: Backend> Scanner<'a, B> {
 
     /// Returns about `limit` keys of `partition` whose hashes are greater than `after`.
     pub async fn page(&self, partition: u16, after: Option<u64>, limit: u32) -> Result<ScanPage, RequestError> {
-        self.ask(&[NextPage { partition, after, limit }], ScanMode::Full).await.remove(0)
+        self.ask(&[NextPage { partition, after, limit }], ScanMode::Full).await.remove(0)?.into_keys()
     }
 
     /// Returns one page from each of `partitions`, in partition order. `after` applies only to the first partition.
@@ -91,11 +91,11 @@ impl<'a, B: Backend> Scanner<'a, B> {
     /// Reads `pages` concurrently, and returns them in the same order.
     pub(super) async fn round(&self, pages: &[NextPage]) -> Result<Vec<ScanPage>, RequestError> {
         let mode = if pages.len() > usize::from(NARROW_ROUND) { ScanMode::Short } else { ScanMode::Full };
-        self.ask_all(pages, mode).await
+        self.ask_all(pages, mode).await?.into_iter().map(PageReply::into_keys).collect()
     }
 
     /// Busy nodes may not finish a wide round within one timeout, so its failed pages get another attempt in narrow rounds.
-    async fn ask_all(&self, pages: &[NextPage], mode: ScanMode) -> Result<Vec<ScanPage>, RequestError> {
+    async fn ask_all(&self, pages: &[NextPage], mode: ScanMode) -> Result<Vec<PageReply>, RequestError> {
         let mut results = self.ask(pages, mode).await;
         if pages.len() <= usize::from(NARROW_ROUND) {
             return results.into_iter().collect();
@@ -115,7 +115,7 @@ impl<'a, B: Backend> Scanner<'a, B> {
         let (mut sweep, mut cutoffs) = (Sweep::new(0..self.partitions, 1), Vec::new());
         while let Some(round) = sweep.next_round() {
             for page in self.ask_all(&round, ScanMode::Cutoff).await? {
-                cutoffs.push(cutoff_in(&page)?);
+                cutoffs.push(page.into_cutoff()?);
             }
         }
         Ok(cutoffs)
@@ -127,10 +127,14 @@ impl<'a, B: Backend> Scanner<'a, B> {
     }
 
     /// Makes one attempt to read `pages`. A partition outside the scope gives an empty page.
-    async fn ask(&self, pages: &[NextPage], mode: ScanMode) -> Vec<Result<ScanPage, RequestError>> {
+    async fn ask(&self, pages: &[NextPage], mode: ScanMode) -> Vec<Result<PageReply, RequestError>> {
         let places: Vec<usize> = (0..pages.len()).filter(|at| self.includes(pages[*at].partition)).collect();
         let scans = places.iter().map(|at| self.request(pages[*at], mode)).collect();
-        let mut results = vec![Ok(ScanPage { keys: Vec::new(), next: None }); pages.len()];
+        let empty = match mode {
+            ScanMode::Cutoff => PageReply::Cutoff(Cutoff::default()),
+            _ => PageReply::Keys(ScanPage { keys: Vec::new(), next: None }),
+        };
+        let mut results = vec![Ok(empty); pages.len()];
         for (page, at) in self.backend.scan_round(scans).await.into_iter().zip(places) {
             results[at] = match self.caller {
                 Some(caller) if page.is_ok() => submit::check_page(caller, page),
@@ -145,13 +149,8 @@ impl<'a, B: Backend> Scanner<'a, B> {
     }
 
     fn request(&self, NextPage { partition, after, limit }: NextPage, mode: ScanMode) -> ScanRequest {
-        let (timeout_us, majority) = (self.timeout_us, self.needs_majority);
-        let scan = ScanRequest { partition: Partition(partition), after, limit, timeout_us, majority };
-        let scan = match self.namespace {
-            Some(namespace) => scan.in_namespace(namespace),
-            None => scan.in_every_namespace(),
-        };
-        scan.in_mode(mode, self.owners)
+        let Self { timeout_us, namespace, needs_majority: majority, owners: owners_min, .. } = *self;
+        ScanRequest { partition: Partition(partition), after, limit, timeout_us, majority, namespace, mode, owners_min }
     }
 }
 

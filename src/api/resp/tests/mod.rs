@@ -33,6 +33,7 @@ use crate::data::types::Type;
 use crate::host::reply::{self, HungUp};
 use crate::host::stall_detector::Absence;
 use crate::ring::layout::{Layout, Member};
+use crate::wire::page_reply::PageReply;
 use crate::wire::status::NodeStatus;
 
 const MIB: usize = 1 << 20;
@@ -244,10 +245,10 @@ impl Backend for Node {
         unreachable!("every request is answered")
     }
 
-    async fn scan(&self, scan: ScanRequest) -> Result<ScanPage, RequestError> {
+    async fn scan(&self, scan: ScanRequest) -> Result<PageReply, RequestError> {
         // The first page covers only deleted keys.
         if scan.after != Some(0) {
-            return Ok(ScanPage { keys: Vec::new(), next: Some(0) });
+            return Ok(PageReply::Keys(ScanPage { keys: Vec::new(), next: Some(0) }));
         }
         let kind = |held: &Value| match held {
             Value::Text(_) => Type::String,
@@ -255,7 +256,7 @@ impl Backend for Node {
             Value::Hash(_) => Type::Hash,
         };
         let keys = self.state().keys.iter().map(|(key, held)| (Key::new(key.clone()), kind(held))).collect();
-        Ok(ScanPage { keys, next: None })
+        Ok(PageReply::Keys(ScanPage { keys, next: None }))
     }
 
     fn whereabouts(&self, _: &Key) -> KeyLocation {

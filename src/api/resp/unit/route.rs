@@ -17,13 +17,14 @@ use crate::api::resp::recovery::OpenPop;
 use crate::api::resp::sender::{Sender, refused};
 use crate::data::consistency::Consistency;
 use crate::data::id::{NodeId, OpId, Partition};
-use crate::data::op::{Key, KeyLocation, Outcome, Request, RequestError, Response, ScanPage, ScanRequest};
+use crate::data::op::{Key, KeyLocation, Outcome, Request, RequestError, Response, ScanRequest};
 use crate::host::clock::mono_us;
 use crate::host::member::Member;
 use crate::host::reply::{HungUp, Reply};
 use crate::host::runtime;
 use crate::host::stall_detector::Absence;
 use crate::ring::layout::Layout;
+use crate::wire::page_reply::PageReply;
 use crate::wire::status::NodeStatus;
 
 /// The longest time for each of two attempts of a write. The owners' logs keep its operation ID for longer than both.
@@ -194,11 +195,11 @@ impl Backend for Routed {
         self.sender.backend.lost(mutation)
     }
 
-    async fn scan(&self, scan: ScanRequest) -> Result<ScanPage, RequestError> {
+    async fn scan(&self, scan: ScanRequest) -> Result<PageReply, RequestError> {
         self.sender.backend.scan(scan).await
     }
 
-    fn scan_round(&self, scans: Vec<ScanRequest>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>> {
+    fn scan_round(&self, scans: Vec<ScanRequest>) -> BoxFuture<'_, Vec<Result<PageReply, RequestError>>> {
         self.sender.backend.scan_round(scans)
     }
 

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use super::{Handle, NOT_IN_LAYOUT};
 use crate::data::id::{NodeId, Partition};
-use crate::data::op::{Request, RequestError, Response, ScanPage, ScanRequest};
+use crate::data::op::{Request, RequestError, Response, ScanRequest};
 use crate::data::terms::{Proof, Terms};
 use crate::host::clock;
 use crate::host::locks::lock;
@@ -21,6 +21,7 @@ use crate::net::link::{Link, SendError};
 use crate::ring::departures::Departures;
 use crate::ring::view::View;
 use crate::wire::frame::{Class, FrameError};
+use crate::wire::page_reply::PageReply;
 use crate::wire::peer_frame::PeerFrame;
 use crate::wire::proxy::ProxyMessage;
 use crate::wire::relay::RelayMessage;
@@ -153,7 +154,7 @@ impl Handle {
         });
     }
 
-    pub(super) async fn proxy_scan(&self, link: &Link, scan: ScanRequest) -> Result<ScanPage, RequestError> {
+    pub(super) async fn proxy_scan(&self, link: &Link, scan: ScanRequest) -> Result<PageReply, RequestError> {
         let timeout_us = scan.timeout_us;
         match self.ask_member(link, clock::random_u64(), ProxyMessage::Scan(scan), timeout_us)?.await {
             Ok(Some(ProxyMessage::Page(page))) => page,

@@ -28,7 +28,7 @@ impl Cluster {
     fn scan(&mut self, node: usize, limit: u32) -> Vec<String> {
         let (mut names, mut partition, mut after) = (Vec::new(), Partition(0), None);
         while partition.0 < PARTITIONS {
-            let scan = ScanRequest { partition, after, limit, timeout_us: 2_000_000, majority: false };
+            let scan = ScanRequest { after, limit, majority: false, ..ScanRequest::new(partition) };
             let page = self.scan_page(node, scan).expect("a page");
             names.extend(page.keys.iter().map(|(key, _)| String::from_utf8_lossy(&key.bytes).into_owned()));
             after = page.next;
@@ -41,7 +41,7 @@ impl Cluster {
         self.requests += 1;
         self.deliver(node, Event::Scan { ticket: self.requests, scan });
         self.pass_until(|cluster| !cluster.pages.is_empty() || cluster.scan_errors.iter().any(|it| !it.is_empty()));
-        self.pages.pop().ok_or_else(|| self.scan_errors.take().unwrap().remove(0))
+        self.pages.pop().ok_or_else(|| self.scan_errors.take().unwrap().remove(0))?.into_keys()
     }
 }
 
@@ -75,7 +75,7 @@ fn a_scan_uses_the_remaining_owners() {
     assert_eq!(cluster.scan(1, 100).len(), 50, "an unresponsive owner is replaced");
     cluster.unreachable = vec![0, 2];
     assert_eq!(cluster.scan(1, 100).len(), 50, "the last owner answers alone");
-    let scan = ScanRequest { partition: Partition(0), after: None, limit: 100, timeout_us: 2_000_000, majority: true };
+    let scan = ScanRequest { limit: 100, ..ScanRequest::new(Partition(0)) };
     cluster.scan_errors = Some(Vec::new());
     let refused = cluster.scan_page(1, scan);
     assert!(matches!(refused, Err(RequestError::Unavailable { needed: 2, reachable: 1, .. })), "{refused:?}");
