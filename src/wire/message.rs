@@ -136,6 +136,10 @@ pub enum Body {
     Tallied { ticket: Ticket, dots: Option<Vec<(OpId, Dot)>> },
     /// Announces the members that are fenced: excluded from the cluster for exceeding the maximum downtime.
     Fences { fences: Vec<Fence> },
+    /// Asks for a sign of life. The receiver answers at once, and reads nothing for it.
+    Probe { ticket: Ticket },
+    /// The reply to `Probe`. A refusal is no sign of life, because a lane makes one up for each message that it cannot send.
+    ProbeReply { ticket: Ticket, is_refused: bool },
 }
 
 /// A fenced member: one that exceeded the maximum downtime. The cluster accepts no more data from this store of the
@@ -266,6 +270,15 @@ pub struct PlacementReport {
     pub gone: bool,
     /// The owner's causal context, plus the dots that were superseded before they reached the owner.
     pub seen: Context,
+    /// The counter rows that the owner has reset, each with the last covered dot counter of the row's writer.
+    pub resets: Vec<(Path, u64)>,
+}
+
+impl PlacementReport {
+    /// Returns true if the owner has reset the counter row at `path` up to its writer's dot `counter`, or further.
+    pub(crate) fn has_reset(&self, path: &Path, counter: u64) -> bool {
+        self.resets.iter().any(|(reset, upto)| reset == path && counter <= *upto)
+    }
 }
 
 /// The reason why a replica rejected a message. The replica's data is unchanged.
@@ -357,6 +370,7 @@ impl PeerMessage {
                 Body::ForwardReply { ticket, response: Box::new(response), proof }
             }
             Body::AskTallied { ticket, .. } => Body::Tallied { ticket, dots: None },
+            Body::Probe { ticket } => Body::ProbeReply { ticket, is_refused: true },
             Body::Scan { ticket, .. } => Body::ScanReply { ticket, page: Err(refusal.error(name)) },
             _ => return None,
         };

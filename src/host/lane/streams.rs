@@ -10,7 +10,6 @@ use crate::host::admission::LARGE_BYTES;
 use crate::net::link::Route;
 use crate::node::effects::Outgoing;
 use crate::node::io::Traffic;
-use crate::wire::carriers::probe;
 use crate::wire::forwarding::{Forwarding, ForwardingBody};
 use crate::wire::frame::Class;
 use crate::wire::levels::LevelBody;
@@ -88,7 +87,7 @@ fn has_bundle(message: &Message, partition: Partition) -> bool {
 /// Returns true for the messages whose delay would make a healthy node seem to have failed.
 fn shows_life(message: &Message) -> bool {
     use ForwardingBody::{AskClock, Clock, Renew};
-    message.body().is_some_and(|body| probe::is_probe(body) || probe::may_be_answer(body))
+    matches!(message.body(), Some(Body::Probe { .. } | Body::ProbeReply { .. }))
         || matches!(
             message.level(),
             Some(LevelBody::Forwarding(Forwarding { body: AskClock { .. } | Clock { .. } | Renew { .. }, .. }))
@@ -175,8 +174,8 @@ mod tests {
             Message::from(LevelMessage { partition: Partition(0), body })
         };
         let batch = [
-            data(0, probe::encode(7)),
-            data(0, Body::Tallied { ticket: 7, dots: Some(Vec::new()) }),
+            data(0, Body::Probe { ticket: 7 }),
+            data(0, Body::ProbeReply { ticket: 7, is_refused: false }),
             relayed(ForwardingBody::AskClock { asked_us: 1, is_urgent: true }),
             relayed(ForwardingBody::Clock { asked_us: 1, mono_us: 2, wall_ms: 3 }),
             relayed(ForwardingBody::Renew { ticket: 7, until_us: 4 }),

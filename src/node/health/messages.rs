@@ -3,7 +3,6 @@
 use crate::data::failure::Overload;
 use crate::data::op::RequestError;
 use crate::node::context::SHARD_TICKET;
-use crate::wire::carriers::probe;
 use crate::wire::feed::{Answer, FeedBody};
 use crate::wire::forwarding::{Forwarding, ForwardingBody, Leg};
 use crate::wire::levels::LevelBody;
@@ -27,7 +26,6 @@ pub(super) enum Timing {
 #[inline]
 pub(super) fn as_question(message: &Message) -> Option<Timing> {
     match (message.main_body(), message.level()) {
-        (Some(body), _) if probe::is_probe(body) => None,
         (Some(Body::Replicate { role: Role::OwnerOfHint, .. }), _) => None,
         (Some(Body::Read { ticket, .. } | Body::Replicate { ticket, sync: false, .. }), _) => {
             Some(Timing::Prompt(*ticket))
@@ -53,9 +51,8 @@ pub(super) fn as_answer(message: &Message) -> Option<Timing> {
         (Some(Body::ReplicateAck { ticket, result: Ok(_) }), _) if ticket & SHARD_TICKET == 0 => {
             Some(Timing::Prompt(*ticket))
         }
-        (Some(Body::ReadReply { ticket, result: Ok(_) } | Body::Tallied { ticket, dots: Some(_) }), _) => {
-            Some(Timing::Prompt(*ticket))
-        }
+        (Some(Body::ReadReply { ticket, result: Ok(_) } | Body::Tallied { ticket, dots: Some(_) }), _)
+        | (Some(Body::ProbeReply { ticket, is_refused: false }), _) => Some(Timing::Prompt(*ticket)),
         (_, Some(LevelBody::Acknowledged(ack))) if ack.result.is_ok() => Some(Timing::Prompt(ack.first)),
         (_, Some(LevelBody::RoundReply { reply, .. })) if reply.lanes > 0 => Some(Timing::Prompt(reply.round)),
         (Some(Body::ScanReply { page: Ok(_), .. }), _)

@@ -117,6 +117,7 @@ fn is_plain_body(body: &Body) -> bool {
         Body::ForwardReply { response, .. } => !lists_fsync(response),
         Body::Read { .. } | Body::ReadReply { .. } | Body::Forward { .. } | Body::Repair { .. } => true,
         Body::AskTallied { .. } | Body::Tallied { .. } | Body::Scan { .. } | Body::ScanReply { .. } => true,
+        Body::Probe { .. } | Body::ProbeReply { .. } => true,
         _ => false,
     }
 }

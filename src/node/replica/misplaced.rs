@@ -190,9 +190,7 @@ impl Replica {
         for dot in state.dead.iter().copied().chain(floored) {
             seen.insert(dot);
         }
-        let mut report = PlacementReport { news, ended, beside, apart, gone, seen };
-        resets.iter().for_each(|(path, upto)| report.add_reset(path, *upto));
-        Ok(Some(Box::new(report)))
+        Ok(Some(Box::new(PlacementReport { news, ended, beside, apart, gone, seen, resets })))
     }
 
     /// Returns the state of `entry` on this replica. An increment that a counter reset covers is reported as reset,

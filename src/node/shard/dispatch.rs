@@ -152,6 +152,9 @@ impl Shard {
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
                 coordinator.take_read_reply(&mut cx, from, ticket, result)?;
             }
+            Body::Probe { ticket } => reply(out, from, partition, Body::ProbeReply { ticket, is_refused: false }),
+            // The arrival of the reply has already counted for its sender's health.
+            Body::ProbeReply { .. } => {}
             Body::AskTallied { ticket, op_ids } => {
                 let (mut dots, mut announced) = (Vec::new(), Vec::new());
                 for op_id in op_ids {

@@ -8,7 +8,7 @@ use crate::node::health::HealthBoard;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::Overlay;
 use crate::storage::StoreError;
-use crate::wire::carriers::probe;
+use crate::wire::message::Body;
 
 /// While requests are in flight, the shard looks at this interval for the peers that they still await.
 const REVIEW_US: u64 = 15_000;
@@ -73,7 +73,7 @@ impl Shard {
         for (node, address) in self.coordinator.peers.take_probes(now_us, ticket, |node| self.view.is_up(node)) {
             let Some(partition) = address.or_else(|| self.own_address()) else { continue };
             self.stats.add("health_probes_total", 1);
-            super::reply(out, node, partition, probe::encode(ticket));
+            super::reply(out, node, partition, Body::Probe { ticket });
             let peers = &mut self.coordinator.peers;
             if self.options.planted == InjectedBug::SilenceLapses && peers.is_silent_for(node, now_us, LAPSE_US) {
                 peers.answered(node, now_us);

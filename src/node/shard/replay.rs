@@ -7,7 +7,6 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::repair::ReplayPace;
 use crate::node::replica::Overlay;
 use crate::storage::StoreError;
-use crate::wire::carriers::probe::is_probe;
 use crate::wire::levels::LevelBody;
 use crate::wire::message::Body;
 use crate::wire::shard_message::Message;
@@ -24,7 +23,6 @@ impl Shard {
     pub(super) fn is_barred_by_replay(&self, message: &Message) -> bool {
         self.replica.is_replaying(message.partition())
             && self.options.planted != InjectedBug::ReplayingOwnersAnswer
-            && !message.body().is_some_and(is_probe)
             && match message {
                 // The replica stores a write, so that it need not fetch it later. `Shard::replicate` does not acknowledge it.
                 Message::Data { message, .. } => !matches!(
@@ -33,6 +31,8 @@ impl Shard {
                         | Body::ReplicateAck { .. }
                         | Body::ReadReply { .. }
                         | Body::Tallied { .. }
+                        | Body::Probe { .. }
+                        | Body::ProbeReply { .. }
                         | Body::Forward { .. }
                         | Body::ForwardReply { .. }
                         | Body::ScanReply { .. }

@@ -132,6 +132,7 @@ impl Shard {
                         | Body::ReadReply { .. }
                         | Body::ForwardReply { .. }
                         | Body::Tallied { .. }
+                        | Body::ProbeReply { .. }
                 )
             );
         let bug = self.options.planted;

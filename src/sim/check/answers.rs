@@ -194,6 +194,7 @@ impl Tickets {
             | Body::Repair { ticket: Some(ticket), .. }
             | Body::Read { ticket, .. }
             | Body::AskTallied { ticket, .. }
+            | Body::Probe { ticket }
             | Body::Forward { ticket, .. }
             | Body::Scan { ticket, .. }
             | Body::Ask { number: ticket, .. }

@@ -6,9 +6,5 @@
 //! | Module | Meaning | Travels as |
 //! |---|---|---|
 //! | `first_reply` | the reply to a write, for its retries | a delta's anchor, a log entry's row, or further operation IDs |
-//! | `resets` | the increments that an owner has reset | further incarnations in `PlacementReport::seen` |
-//! | `probe` | a probe of a peer's health | `Body::AskTallied` without operation IDs |
 
 pub(crate) mod first_reply;
-pub(crate) mod probe;
-mod resets;

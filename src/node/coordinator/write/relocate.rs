@@ -177,10 +177,10 @@ pub(super) fn without_removals<'a>(delta: &'a Delta, dots: &[Dot]) -> Cow<'a, De
 /// coordinator lacks. `here` holds the coordinator's first rows of the key, and `seen` is its causal context.
 pub(super) fn is_overtaken(report: &PlacementReport, delta: &Delta, here: &Object, seen: &Context) -> bool {
     let Some(last) = delta.mutations.last().map(|mutation| mutation.dot) else { return false };
-    let is_reset = |incarnation| here.rows.keys().any(|path| PlacementReport::stands_for_reset(incarnation, path));
     let expiry = delta.generation().and_then(|generation| here.expiry(generation));
     report.seen.greatest(last.incarnation) > last.counter
-        && seen.missing(&report.seen).all(|dots| is_reset(dots.incarnation))
+        && seen.covers(&report.seen)
+        && report.resets.iter().all(|(path, _)| here.rows.contains_key(path))
         && report.news <= expiry.map(|expiry| expiry.stamp)
 }
 
