@@ -6,7 +6,7 @@
 pub(crate) mod admin;
 #[doc(hidden)]
 pub(crate) mod backup;
-pub(crate) mod carriers;
+pub(crate) mod carried_reply;
 pub mod client;
 #[doc(hidden)]
 pub mod codec;

@@ -14,7 +14,7 @@ use crate::node::fence::Fences;
 use crate::node::replica::{OPERATION_BYTES, Replica, operation_digests};
 use crate::ring::view::View;
 use crate::storage::StoreError;
-use crate::wire::carriers::first_reply::{pack_operations, unpack_operations};
+use crate::wire::carried_reply::{pack_operations, unpack_operations};
 use crate::wire::control::{HandoverBody, HandoverState};
 use crate::wire::message::Ticket;
 

@@ -17,7 +17,7 @@ use crate::data::row::Tally;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replies::REPLIES;
 use crate::storage::{Space, Storage, StoreError};
-use crate::wire::carriers::first_reply::ReplyCopy;
+use crate::wire::carried_reply::ReplyCopy;
 use crate::wire::codec;
 use crate::wire::increments::TalliedIncrement;
 use crate::wire::message::LogRow;

@@ -37,7 +37,7 @@ use crate::ring::layout::{Layout, Member};
 use crate::ring::record::Record;
 use crate::ring::view::View;
 use crate::storage::{Buffered, Space, StoreError};
-use crate::wire::carriers::first_reply::CARRIED_BYTES_MAX;
+use crate::wire::carried_reply::CARRIED_BYTES_MAX;
 use crate::wire::indexed::stretch::{Part, Stretch};
 use crate::wire::message::PAGE_BYTES;
 use crate::wire::message::Scope;

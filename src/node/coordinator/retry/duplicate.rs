@@ -30,7 +30,7 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::types::facts::Found;
 use crate::node::types::traces::Traces;
 use crate::storage::StoreError;
-use crate::wire::carriers::first_reply::take_latest_reply;
+use crate::wire::carried_reply::take_latest_reply;
 use crate::wire::codec;
 use crate::wire::message::{Collection, LogRow, Refusal, Scope};
 

@@ -26,7 +26,7 @@ use crate::node::shortcuts::Shortcut;
 use crate::node::types::needs::Handling;
 use crate::ring::view::View;
 use crate::storage::StoreError;
-use crate::wire::carriers::first_reply::CARRIED_BYTES_MAX;
+use crate::wire::carried_reply::CARRIED_BYTES_MAX;
 use crate::wire::message::{Body, Role, Rows, Scope, Ticket};
 
 /// The form in which the replicas keep the reply to a write.

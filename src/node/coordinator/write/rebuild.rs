@@ -15,7 +15,7 @@ use crate::data::op::Key;
 use crate::data::path::{Component, Path};
 use crate::data::row::{Put, Register, Row};
 use crate::node::coordinator::request::ExistingState;
-use crate::wire::carriers::first_reply::take_latest_reply;
+use crate::wire::carried_reply::take_latest_reply;
 use crate::wire::message::LogRow;
 
 /// The maximum size (rows multiplied by removed dots) of a removal that is rebuilt from a log entry. The log does not

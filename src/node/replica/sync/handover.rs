@@ -9,7 +9,7 @@ use crate::node::replica::keys::{op_key, tagged, upper_bound};
 use crate::node::replica::operations::decode_record;
 use crate::node::replica::{Overlay, Replica, corrupt, gc, try_scan};
 use crate::storage::{Space, StoreError};
-use crate::wire::carriers::first_reply::{Operation, ReplyCopy, pack_operations, unpack_operations};
+use crate::wire::carried_reply::{Operation, ReplyCopy, pack_operations, unpack_operations};
 use crate::wire::control::{HandoverState, OperationDigests};
 
 /// The approximate size of one operation ID with its dot in a message.

@@ -1,4 +1,8 @@
-//! Carries the reply to a write wherever its operation ID travels. It needs cluster version 9, and hints store it.
+//! Stores and sends the reply to a write wherever its operation ID travels, so that a retry gets that reply.
+//!
+//! Hints and serial votes store deltas, and a replica that installs a snapshot stores its log entries and pages of operation IDs
+//! (`node::replica::sync::own_writes`). The reply therefore lies in the existing fields of these types, and these forms are part of
+//! the store format.
 //!
 //! | In | The reply is |
 //! |---|---|
@@ -147,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn the_carriers_keep_the_form_of_version_9() {
+    fn the_stored_forms_keep_their_bytes() {
         let mut delta = delta(None);
         delta.carry_reply(copy(2));
         let dot = Dot { incarnation: Incarnation(4), counter: 3 };
