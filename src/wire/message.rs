@@ -12,6 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::forward::Extra;
+use super::indexed::Description;
 use super::indexed::group::Lookup;
 use super::indexed::holdings::Survey;
 use super::indexed::stretch::Stretch;
@@ -554,11 +555,13 @@ pub struct Reading {
 
 /// The rows in a replica's reply to a read.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[allow(private_interfaces, reason = "only the engine reads through an index")]
 pub enum Rows {
     /// The replica's rows match the digest in the request.
     Same,
-    /// An owner's rows with its causal context, which distinguishes a removed row from one not yet received.
-    Held { rows: Vec<(Path, Row)>, context: Context },
+    /// An owner's rows with its causal context, which distinguishes a removed row from one not yet received. The reply
+    /// to an indexed read also has a description.
+    Held { rows: Vec<(Path, Row)>, context: Context, description: Option<Box<Description>> },
     /// A fallback node's hints for the key.
     Hinted { deltas: Vec<Delta> },
 }

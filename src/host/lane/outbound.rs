@@ -211,7 +211,10 @@ pub(super) fn reply_payload_bytes(message: &Message) -> Option<usize> {
     };
     Some(match &reading.rows {
         Rows::Same => 0,
-        Rows::Held { rows, .. } => rows.iter().map(|(path, row)| row_bytes(path, row) + value_bytes(row)).sum(),
+        Rows::Held { rows, description, .. } => {
+            let rows: usize = rows.iter().map(|(path, row)| row_bytes(path, row) + value_bytes(row)).sum();
+            rows + description.as_ref().map_or(0, codec::encoded_len)
+        }
         Rows::Hinted { deltas } => deltas.iter().map(|delta| delta.bytes()).sum(),
     })
 }

@@ -14,6 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::cache::lookup::with_changes;
 use super::cache::object_cache::{Held, Mask, STRING_BYTES};
@@ -31,7 +32,17 @@ use crate::data::path::{Component, Path, field_prefix, key_prefix, lookup_key, p
 use crate::data::row::{Register, Row};
 use crate::storage::{Extent, Space, StoreError};
 use crate::wire::codec;
+use crate::wire::indexed::Description;
 use crate::wire::message::{GLANCE, PAGE_BYTES, Scope, row_bytes};
+
+/// The rows of a read, sorted by path, and their description if an index has selected them.
+pub(crate) type DescribedRows = (Vec<(Path, Row)>, Option<Box<Description>>);
+
+/// Hashes a reply, so that two replicas can check that they agree on its rows and its description without sending them.
+#[inline]
+pub(crate) fn reply_digest(rows: &BTreeMap<Path, Row>, description: Option<&Description>) -> u128 {
+    super::cache::packed::digest(rows) ^ description.map_or(0, |description| xxh3_128(&codec::encode(description)))
+}
 
 impl Replica {
     /// Returns true if a key's hash fields and set members exceed `count` rows or about `bytes_max` bytes. The scan
@@ -104,7 +115,7 @@ impl Replica {
     /// Returns the rows of `key` that `scope` covers, sorted by path.
     pub fn read(&mut self, overlay: &Overlay, key: &Key, scope: &Scope) -> Result<Vec<(Path, Row)>, StoreError> {
         if scope.is_indexed() {
-            return self.read_indexed(overlay, key, scope, None);
+            return self.read_described(overlay, key, scope, None).map(|(rows, _)| rows);
         }
         let partition = self.partition_of(key);
         let prefix = key_prefix(partition, key);
@@ -165,15 +176,27 @@ impl Replica {
         scope: &Scope,
         how: Abridgement,
     ) -> Result<Vec<(Path, Row)>, StoreError> {
+        self.read_live_described(overlay, key, scope, how).map(|(rows, _)| rows)
+    }
+
+    /// Like [`Replica::read_live`], and also returns the description of an indexed read.
+    #[inline]
+    pub(crate) fn read_live_described(
+        &mut self,
+        overlay: &Overlay,
+        key: &Key,
+        scope: &Scope,
+        how: Abridgement,
+    ) -> Result<DescribedRows, StoreError> {
         if self.is_cluttered(key) {
-            return self.read_abridged(overlay, key, scope, how);
+            return self.read_described(overlay, key, scope, Some(how));
         }
-        let rows = self.read(overlay, key, scope)?;
+        let (rows, description) = self.read_described(overlay, key, scope, None)?;
         if self.shows_clutter(rows.iter().map(|(path, row)| (path, row)), how.1) {
             let prefix = key_prefix(self.partition_of(key), key);
             self.clutter.add(&prefix);
         }
-        Ok(rows)
+        Ok((rows, description))
     }
 
     /// Like [`Replica::read_live`], for a key that this or another owner has found cluttered.
@@ -185,7 +208,7 @@ impl Replica {
         how: Abridgement,
     ) -> Result<Vec<(Path, Row)>, StoreError> {
         if scope.is_indexed() {
-            return self.read_indexed(overlay, key, scope, Some(how));
+            return self.read_described(overlay, key, scope, Some(how)).map(|(rows, _)| rows);
         }
         let partition = self.partition_of(key);
         let prefix = key_prefix(partition, key);
@@ -200,19 +223,22 @@ impl Replica {
         Ok(rows)
     }
 
-    fn read_indexed(
+    /// Like [`Replica::read`], or with `how` like [`Replica::read_abridged`]. Also returns the description of an indexed read.
+    #[inline]
+    pub(crate) fn read_described(
         &mut self,
         overlay: &Overlay,
         key: &Key,
         scope: &Scope,
         how: Option<Abridgement>,
-    ) -> Result<Vec<(Path, Row)>, StoreError> {
-        match scope {
-            Scope::Window(window) => self.read_window(overlay, key, window, how),
-            Scope::Stretch(stretch) => self.read_stretch(overlay, key, stretch, how),
-            Scope::Lookup(lookup) => self.read_lookup(overlay, key, (**lookup).clone(), how),
-            Scope::Survey(survey) => self.read_holdings(overlay, key, survey, how),
-            _ => unreachable!("the scope names its rows"),
+    ) -> Result<DescribedRows, StoreError> {
+        match (scope, how) {
+            (Scope::Window(window), _) => self.read_window(overlay, key, window, how),
+            (Scope::Stretch(stretch), _) => self.read_stretch(overlay, key, stretch, how),
+            (Scope::Lookup(lookup), _) => self.read_lookup(overlay, key, (**lookup).clone(), how),
+            (Scope::Survey(survey), _) => self.read_holdings(overlay, key, survey, how),
+            (_, Some(how)) => Ok((self.read_abridged(overlay, key, scope, how)?, None)),
+            (_, None) => Ok((self.read(overlay, key, scope)?, None)),
         }
     }
 

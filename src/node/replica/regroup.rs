@@ -23,7 +23,7 @@ use crate::data::provenance::Written;
 use crate::data::row::{Generation, Put, Row};
 use crate::node::injected_bugs::InjectedBug;
 use crate::storage::{Space, StoreError};
-use crate::wire::{codec, indexed};
+use crate::wire::codec;
 
 /// What the current delta or page leaves to do, by row-key prefix.
 #[derive(Default)]
@@ -37,11 +37,6 @@ struct Pending {
 }
 
 impl Replica {
-    /// Returns the generations that a read with the list `expired` skips, given the key's `rules`.
-    pub(super) fn skipped(&self, expired: &[Generation], rules: &Object) -> Vec<Generation> {
-        indexed::expired::decode(expired, rules)
-    }
-
     /// Notes that an expiry row or a marker changes. `versions` holds the row before and after.
     pub(super) fn note_rule(&mut self, partition: Partition, prefix: &[u8], path: &Path, versions: [Option<&Row>; 2]) {
         let newest_ms = self.loaded(partition).map_or(u64::MAX, |state| state.newest.wall_ms());

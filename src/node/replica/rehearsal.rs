@@ -108,11 +108,14 @@ impl Replica {
         let mut count = 0;
         for _ in 0..PHASES_MAX {
             let scope = walk.scope();
-            let mut rows = Object::new(self.read_live(overlay, key, &scope, how)?);
+            let (rows, description) = self.read_live_described(overlay, key, &scope, how)?;
+            let mut rows = Object::new(rows);
             count += rows.rows.len();
             if walk.reads_window() {
-                let Some(agreed) = walk.compare(vec![rows], &[]) else { continue };
+                let Some(agreed) = walk.compare(vec![(rows, description)], &[]) else { continue };
                 rows = agreed;
+            } else {
+                walk.agree(description);
             }
             let next = scope.end(rows.rows.iter());
             if count >= STEP_ROWS || !matches!(walk.absorb(&rows, &rows, next, wall_ms), Ok(Progress::Continues)) {

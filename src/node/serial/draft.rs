@@ -38,6 +38,7 @@ use crate::ring::record::Record;
 use crate::ring::view::View;
 use crate::storage::{Buffered, Space, StoreError};
 use crate::wire::carried_reply::CARRIED_BYTES_MAX;
+use crate::wire::indexed::expired::Expired;
 use crate::wire::indexed::stretch::{Part, Stretch};
 use crate::wire::message::PAGE_BYTES;
 use crate::wire::message::Scope;
@@ -329,7 +330,7 @@ impl Draft {
         if !adds || cx.view.is_serial(key) {
             return Ok(());
         }
-        let (part, expired) = (Part { section: Section::GROUPS, ..Part::default() }, Vec::new());
+        let (part, expired) = (Part { section: Section::GROUPS, ..Part::default() }, Expired::default());
         let groups = Stretch {
             from: End::Left,
             after: None,

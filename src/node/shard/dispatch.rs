@@ -10,7 +10,6 @@ use crate::node::effects::Effects;
 use crate::node::handover::withholds_state;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Traffic;
-use crate::node::replica::cache::packed::digest;
 use crate::node::replica::garbage::{Abridgement, Omit};
 use crate::node::replica::{Overlay, Replica};
 use crate::node::replies::{REPLIES, ReplyRow};
@@ -25,6 +24,7 @@ use crate::wire::message::{
 use crate::wire::row_digests::SyncPage;
 
 use super::{Background, Shard, reply};
+use crate::node::replica::read::reply_digest;
 use crate::wire::forward::Forward;
 
 /// The contents of a [`Body::Repair`] message.
@@ -406,22 +406,21 @@ impl Shard {
                 self.replica.objects.count_hit();
                 Rows::Same
             } else {
-                let object = Object::new(match requested_abridgement(shortcut) {
-                    Some(how) => self.replica.read_abridged(overlay, &key, &scope, how)?,
-                    None => self.replica.read(overlay, &key, &scope)?,
-                });
-                if theirs.is_some_and(|theirs| theirs == digest(&object.rows)) {
+                let (rows, description) =
+                    self.replica.read_described(overlay, &key, &scope, requested_abridgement(shortcut))?;
+                let object = Object::new(rows);
+                if theirs.is_some_and(|theirs| theirs == reply_digest(&object.rows, description.as_deref())) {
                     Rows::Same
                 } else {
                     let context = self.replica.state(overlay, partition)?.knowledge();
-                    Rows::Held { rows: object.rows.into_iter().chain(recorded).collect(), context }
+                    Rows::Held { rows: object.rows.into_iter().chain(recorded).collect(), context, description }
                 }
             }
         } else {
             let deltas = self.hints.of_key(overlay, partition, &key)?;
             match recorded.filter(|_| deltas.is_empty()) {
                 // A record in memory outlasts the handoff of its write.
-                Some(row) => Rows::Held { rows: vec![row], context: Default::default() },
+                Some(row) => Rows::Held { rows: vec![row], context: Default::default(), description: None },
                 None => Rows::Hinted { deltas },
             }
         };

@@ -16,14 +16,16 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::{Reply, RequestError};
 use crate::data::path::Path;
-use crate::data::row::{Generation, Row};
+use crate::data::row::Row;
 use crate::data::sorted::SortedOp;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
+use crate::wire::indexed::Description;
+use crate::wire::indexed::expired::Expired;
 use crate::wire::message::Scope;
 
-/// One owner's rows in a read phase, with its causal context.
-pub(crate) type OwnerReply<'a> = (&'a mut BTreeMap<Path, Row>, &'a Context);
+/// One owner's rows in a read phase, with its causal context and its description of them.
+pub(crate) type OwnerReply<'a> = (&'a mut BTreeMap<Path, Row>, &'a Context, Option<&'a Description>);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WalkLimits {
@@ -113,7 +115,7 @@ impl Walk {
     }
 
     /// Returns the list of expired generations that the walk's reads carry.
-    pub fn expired(&self) -> &[Generation] {
+    pub fn expired(&self) -> &Expired {
         match self {
             Self::Sorted(walk) => walk.expired(),
             Self::List(walk) => walk.expired(),
@@ -128,8 +130,19 @@ impl Walk {
     }
 
     /// Returns the rows for [`Walk::absorb`] if the owners' replies agree. Otherwise prepares another read.
-    pub fn compare(&mut self, replies: Vec<Object>, hinted: &[Delta]) -> Option<Object> {
+    pub fn compare(&mut self, replies: Vec<(Object, Option<Box<Description>>)>, hinted: &[Delta]) -> Option<Object> {
         if let Self::Sorted(walk) = self { walk.compare(replies, hinted) } else { None }
+    }
+
+    /// Takes the description of replies that are all equal, and so need no [`Walk::align`].
+    pub fn agree(&mut self, description: Option<Box<Description>>) {
+        let description = description.map(|description| *description);
+        match self {
+            Self::Sorted(_) => {}
+            Self::List(walk) => walk.agree(description),
+            Self::Stream(walk) => walk.agree(description),
+            Self::Group(walk) => walk.agree(description),
+        }
     }
 
     /// Makes the owners' replies cover the same entries, so that they can be merged. Returns the scope within which

@@ -1,35 +1,54 @@
-//! The list of expired TTL generations in a read of a sorted set or a list, which the replicas skip.
-//!
-//! A replica that lacks a generation's expiry row still indexes the survivors under that generation, so it must not skip
-//! it. The list therefore names each generation together with a hash of its expiry row's dot.
+//! The expired TTL generations that a read of a sorted set or a list tells the replicas to skip.
 
-use crate::data::id::mix64;
+use serde::{Deserialize, Serialize};
+
+use crate::data::id::Dot;
 use crate::data::object::Object;
 use crate::data::row::Generation;
 
-fn fingerprint(rows: &Object, generation: Generation) -> Option<Generation> {
-    let dot = rows.expiry(generation)?.dot;
-    Some(Generation(mix64(mix64(dot.incarnation.0) ^ dot.counter)))
-}
+/// Each generation is listed with the dot of its expiry row. A replica that lacks that row still indexes the survivors under the
+/// generation, so it must not skip it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Expired(Vec<(Generation, Dot)>);
 
-/// Returns the list for the generations that have expired according to `rows`, and for which `is_wanted` holds.
-pub(crate) fn encode(rows: &Object, wall_ms: u64, is_wanted: impl Fn(Generation) -> bool) -> Vec<Generation> {
-    let expired = rows
-        .deadlines()
-        .filter(|(generation, at_ms)| at_ms.is_some_and(|at_ms| at_ms <= wall_ms) && is_wanted(*generation));
-    expired.flat_map(|(generation, _)| [Some(generation), fingerprint(rows, generation)]).flatten().collect()
-}
-
-/// Returns the generations in `list` that a replica with the expiry rows `own` may skip.
-pub(crate) fn decode(list: &[Generation], own: &Object) -> Vec<Generation> {
-    let mut list = list.to_vec();
-    list.sort_unstable();
-    let is_listed = |generation| fingerprint(own, generation).is_some_and(|hash| list.binary_search(&hash).is_ok());
-    let (mut skipped, mut read): (Vec<_>, Vec<_>) =
-        own.deadlines().map(|(generation, _)| generation).partition(|it| is_listed(*it));
-    // If this replica's expiry row is outdated, the entries that it takes for survivors may be none.
-    while let Some(generation) = read.pop() {
-        read.extend(skipped.binary_search(&generation.successor()).map(|at| skipped.remove(at)));
+impl Expired {
+    /// Lists the generations that have expired according to `rows`, and for which `is_wanted` holds.
+    pub fn of(rows: &Object, wall_ms: u64, is_wanted: impl Fn(Generation) -> bool) -> Self {
+        let expired = rows
+            .deadlines()
+            .filter(|(generation, at_ms)| at_ms.is_some_and(|at_ms| at_ms <= wall_ms) && is_wanted(*generation));
+        Self(expired.filter_map(|(generation, _)| Some((generation, rows.expiry(generation)?.dot))).collect())
     }
-    skipped
+
+    pub fn joined(mut self, other: Self) -> Self {
+        self.0.extend(other.0);
+        self.0.sort_unstable();
+        self
+    }
+
+    pub fn generations(&self) -> impl Iterator<Item = &Generation> {
+        self.0.iter().map(|(generation, _)| generation)
+    }
+
+    pub fn contains(&self, generation: &Generation) -> bool {
+        self.generations().any(|listed| listed == generation)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the generations that a replica with the expiry rows `own` may skip.
+    pub fn skipped_by(&self, own: &Object) -> Self {
+        let mut listed = self.0.clone();
+        listed.sort_unstable();
+        let rows = own.deadlines().filter_map(|(generation, _)| Some((generation, own.expiry(generation)?.dot)));
+        let (mut skipped, mut read): (Vec<_>, Vec<_>) = rows.partition(|row| listed.binary_search(row).is_ok());
+        // If this replica's expiry row is outdated, the entries that it takes for survivors may be none.
+        while let Some((generation, _)) = read.pop() {
+            let successor = skipped.binary_search_by_key(&generation.successor(), |(generation, _)| *generation);
+            read.extend(successor.map(|at| skipped.remove(at)));
+        }
+        Self(skipped)
+    }
 }

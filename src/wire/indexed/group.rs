@@ -1,23 +1,12 @@
 //! The reads of a consumer group that no stretch can express.
 
-use std::collections::BTreeMap;
-use std::sync::LazyLock;
-
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::description;
 use crate::data::context::Context;
 use crate::data::id::{Dot, Incarnation};
-use crate::data::path::{Component, Path};
-use crate::data::row::Row;
 use crate::data::stream::StreamId;
-use crate::data::types::RESERVED;
-use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
 use crate::wire::message::Scope;
-
-/// The byte after [`RESERVED`] in the name of its report's row.
-const LOOKUP: &[u8] = b"g";
 
 /// The entries that a group has passed. This type is also part of the store format.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -69,20 +58,6 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    fn path() -> Path {
-        static NAME: LazyLock<Vec<u8>> = LazyLock::new(|| [RESERVED, LOOKUP].concat());
-        Path::new(Component::Sibling, Bytes::from_static(NAME.as_slice()))
-    }
-
-    /// Returns the row that carries this report in a reply, and is never stored.
-    pub fn row(&self) -> (Path, Row) {
-        (Self::path(), description::to_row(codec::encode_v7(self)))
-    }
-
-    pub fn of(rows: &BTreeMap<Path, Row>) -> Option<Self> {
-        codec::decode_v7(description::from_row(rows.get(&Self::path())?)?, MESSAGE_BYTES_MAX).ok()
-    }
-
     /// Returns true if `dot` precedes its writer's first unlisted entry.
     pub fn reaches(&self, dot: Dot) -> bool {
         self.next.iter().all(|(next, _)| next.incarnation != dot.incarnation || dot < *next)

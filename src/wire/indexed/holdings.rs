@@ -3,21 +3,12 @@
 //! The reply has the key's expiry rows, and no row of the group. An owner that cannot answer leaves out the [`Holdings`], and the
 //! coordinator then scans the group.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::description;
-use crate::data::path::{Component, Path};
-use crate::data::row::{Generation, Row};
+use crate::data::row::Generation;
 use crate::data::stream::StreamId;
-use crate::data::types::RESERVED;
-use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
 use crate::wire::message::Scope;
-
-/// The byte after [`RESERVED`] in the name of its reply's row.
-const SURVEY: &[u8] = b"q";
 
 /// Asks for the first `limit` pending IDs of one consumer beyond `after`, or else for the count of every consumer.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -49,19 +40,4 @@ pub(crate) struct Holdings {
     pub ids: Vec<StreamId>,
     /// True if the consumer has entries beyond `ids`.
     pub has_more: bool,
-}
-
-impl Holdings {
-    fn path() -> Path {
-        Path::new(Component::Sibling, [RESERVED, SURVEY].concat())
-    }
-
-    /// Returns the row that carries this answer in a reply, and is never stored.
-    pub fn row(&self) -> (Path, Row) {
-        (Self::path(), description::to_row(codec::encode_v7(self)))
-    }
-
-    pub fn of(rows: &BTreeMap<Path, Row>) -> Option<Self> {
-        codec::decode_v7(description::from_row(rows.get(&Self::path())?)?, MESSAGE_BYTES_MAX).ok()
-    }
 }

@@ -2,25 +2,16 @@
 //!
 //! The replica replies with the key's expiry rows, the rows of the elements in the [`Stretch`], and an [`Outline`].
 
-use std::collections::BTreeMap;
-use std::sync::LazyLock;
-
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::description;
+use super::expired::Expired;
 use crate::data::context::Context;
 use crate::data::id::Dot;
 use crate::data::list::End;
 use crate::data::path::{Component, Path};
-use crate::data::row::{Generation, Row};
 use crate::data::section::Section;
-use crate::data::types::RESERVED;
-use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
 use crate::wire::message::Scope;
-
-/// The byte after [`RESERVED`] in the name of the outline's row.
-const STRETCH: &[u8] = b"x";
 
 /// The consecutive elements of a list that one read asks for.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -33,7 +24,7 @@ pub(crate) struct Stretch {
     /// True if the elements are only counted, so that the reply holds none of their rows.
     pub counts_only: bool,
     /// The TTL generations that the coordinator considers expired. Replicas use this list instead of their clocks.
-    pub expired: Vec<Generation>,
+    pub expired: Expired,
     /// Asks the replica for its changes to the list that this causal context lacks.
     pub since: Option<Context>,
     pub part: Part,
@@ -95,21 +86,4 @@ pub(crate) struct Outline {
     pub end: Option<Bytes>,
     /// The answer to [`Stretch::since`], unless the log cannot give it cheaply. The reply has these elements' rows too.
     pub changes: Option<Vec<Change>>,
-}
-
-impl Outline {
-    fn path() -> Path {
-        static NAME: LazyLock<Vec<u8>> = LazyLock::new(|| [RESERVED, STRETCH].concat());
-        Path::new(Component::Sibling, Bytes::from_static(NAME.as_slice()))
-    }
-
-    /// Returns the row that carries this outline in a reply.
-    pub fn row(&self) -> (Path, Row) {
-        (Self::path(), description::to_row(codec::encode_v7(self)))
-    }
-
-    /// Returns the outline among the rows of a reply, if there is one.
-    pub fn of(rows: &BTreeMap<Path, Row>) -> Option<Self> {
-        codec::decode_v7(description::from_row(rows.get(&Self::path())?)?, MESSAGE_BYTES_MAX).ok()
-    }
 }

@@ -3,20 +3,11 @@
 //! The replica replies with the key's expiry rows, the rows of the members in the [`Window`], and a [`Summary`]. The summary is part
 //! of the reply's digest, so replicas whose digests match agree on it too.
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::description;
-use crate::data::object::Object;
-use crate::data::path::{Component, Path};
-use crate::data::row::{Generation, Row};
+use super::expired::Expired;
 use crate::data::sorted::{Position, Range};
-use crate::data::types::RESERVED;
-use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
 use crate::wire::message::Scope;
-
-/// The byte after [`RESERVED`] in the name of the summary's row.
-const WINDOW: &[u8] = b"w";
 
 /// The members of a sorted set that one read asks for.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -31,7 +22,7 @@ pub(crate) struct Window {
     pub before: Option<Position>,
     /// The TTL generations (parts of the key's history that share one expiry) that the coordinator considers expired.
     /// Replicas use this list instead of their clocks, so that they compute the same scores.
-    pub expired: Vec<Generation>,
+    pub expired: Expired,
     /// The maximum number of members.
     pub limit: u32,
     /// True if the members are only counted, so that the reply holds none of their rows.
@@ -73,20 +64,4 @@ pub(crate) struct Summary {
     pub names: u64,
     /// The reply covers the window up to and including this position; `None` if it covers the whole window.
     pub end: Option<Position>,
-}
-
-impl Summary {
-    fn path() -> Path {
-        Path::new(Component::Sibling, Bytes::from([RESERVED, WINDOW].concat()))
-    }
-
-    /// Returns the row that carries this summary in a reply.
-    pub fn row(&self) -> (Path, Row) {
-        (Self::path(), description::to_row(codec::encode_v6(self)))
-    }
-
-    /// Returns the summary among the rows of a reply, if there is one.
-    pub fn of(reply: &Object) -> Option<Self> {
-        codec::decode_v6(description::from_row(reply.rows.get(&Self::path())?)?, MESSAGE_BYTES_MAX).ok()
-    }
 }

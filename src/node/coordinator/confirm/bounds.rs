@@ -128,7 +128,7 @@ impl InFlightRequest {
             let is_unsure = cx.replica.state(cx.overlay, self.partition)?.unsure;
             let local = reads.local.iter().filter(|_| is_unsure).map(|local| &local.held);
             let rows = local.chain(reads.replies.values()).flat_map(|held| held.rows.values());
-            // A row that only reports a list's length has no real dot.
+            // The counter 0 belongs to no write.
             read.join(&rows.flat_map(Row::dots).filter(|dot| dot.counter > 0).collect());
         }
         Ok(())

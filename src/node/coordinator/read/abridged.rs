@@ -20,6 +20,7 @@ use crate::node::replica::garbage::{Abridgement, Omit, may_be_omitted};
 use crate::node::types::generation::named_by;
 use crate::node::types::needs::Handling;
 use crate::storage::StoreError;
+use crate::wire::indexed::Description;
 use crate::wire::message::Scope;
 
 /// A write reads all rows if the other owners lack more dots than this.
@@ -36,11 +37,12 @@ pub(super) fn read(
     cx: &mut RequestContext,
     running: &InFlightRequest,
     scope: &Scope,
-) -> Result<BTreeMap<Path, Row>, StoreError> {
+) -> Result<(BTreeMap<Path, Row>, Option<Box<Description>>), StoreError> {
     let how = abridgement(cx, running);
-    let mut rows = BTreeMap::from_iter(cx.replica.read_abridged(cx.overlay, &running.request.key, scope, how)?);
+    let (rows, description) = cx.replica.read_described(cx.overlay, &running.request.key, scope, Some(how))?;
+    let mut rows = BTreeMap::from_iter(rows);
     // A walk starts over whenever its list of expired generations changes.
-    let expired = running.paging.walk.iter().flat_map(|walk| walk.expired());
+    let expired = running.paging.walk.iter().flat_map(|walk| walk.expired().generations());
     let mut paths: BTreeSet<Path> = expired.map(|generation| Path::deadline(*generation)).collect_tree();
     // A retry must not restart the generation of its first attempt, and must replace that attempt's marker.
     if let Some(op_id) = running.request.op_id {
@@ -48,7 +50,7 @@ pub(super) fn read(
         paths.extend([Path::deadline(named_by(op_id)), Path::deadline(operation.generation()), operation.marker()]);
     }
     add_stored(cx, running, &mut rows, paths)?;
-    Ok(rows)
+    Ok((rows, description))
 }
 
 fn add_stored(
@@ -109,7 +111,7 @@ pub(super) fn reconcile(
         return Ok(false);
     }
     if !cx.replica.is_unchanged(cx.overlay, key, local.version)? {
-        local.held.rows = read(cx, running, scope)?;
+        (local.held.rows, local.held.description) = read(cx, running, scope)?;
     }
     // A walk compares the entries that an index has selected in its own way.
     let is_indexed = scope.is_indexed();

@@ -113,10 +113,13 @@ pub(super) fn merge_replies(
             && !asked_others.is_empty()
             && cx.options.planted != InjectedBug::OvertakingWritesMissed
             && !cx.replica.is_unchanged(cx.overlay, &running.request.key, version)?;
+        let mut asked_description = None;
         let mut now = if overtaken {
             let end = scope.end(asked.rows.iter());
             scope.up_to(end);
-            Object::new(cx.replica.read(cx.overlay, &running.request.key, &scope)?)
+            let (rows, description) = cx.replica.read_described(cx.overlay, &running.request.key, &scope, None)?;
+            asked_description = std::mem::replace(&mut local.description, description);
+            Object::new(rows)
         } else {
             std::mem::take(&mut asked)
         };
@@ -133,14 +136,20 @@ pub(super) fn merge_replies(
             if let Some(reach) = next_reach(running, &mut now, is_short, as_of) {
                 return Ok(ReadDecision::Restart(Restart::ReadMore(reach)));
             }
+            if let Some(walk) = &mut running.paging.walk {
+                walk.agree(local.description);
+            }
             return Ok(ReadDecision::Agreed(now));
         }
         if agreed && running.confirmed.is_some() {
             return Ok(ReadDecision::Restart(Restart::Unconfirmed));
         }
         // These owners hold the rows that were read here at the start, and the local causal context covers theirs.
-        let equal = || if overtaken { asked.rows.clone() } else { now.rows.clone() };
-        replies.extend(same.iter().map(|node| (node, ReplicaRows { rows: equal(), context: Context::default() })));
+        let (rows, description) =
+            if overtaken { (&asked.rows, &asked_description) } else { (&now.rows, &local.description) };
+        let equal =
+            || ReplicaRows { rows: rows.clone(), context: Context::default(), description: description.clone() };
+        replies.extend(same.iter().map(|node| (node, equal())));
         if !alone {
             local.context = cx.replica.state(cx.overlay, running.partition)?.knowledge();
         }
@@ -156,7 +165,8 @@ pub(super) fn merge_replies(
         }
     }
     if let Some(walk) = &mut running.paging.walk {
-        let replies = held.iter_mut().map(|(_, held)| (&mut held.rows, &held.context)).collect();
+        let replies =
+            held.iter_mut().map(|(_, held)| (&mut held.rows, &held.context, held.description.as_deref())).collect();
         scope = walk.align(replies, &hinted).unwrap_or(scope);
     }
     // A merged page ends where the shortest reply ends.

@@ -510,12 +510,12 @@ pub(in crate::node::coordinator) fn take_reading(
                     reads.same.insert(from);
                     reads.hear(from, ack(cx, from, None, false), reading.novice);
                 }
-                Rows::Held { rows, context } => {
+                Rows::Held { rows, context, description } => {
                     if cx.options.planted == InjectedBug::PeersSeenFromOneKey && reads.local.is_some() {
                         cx.replica.state(cx.overlay, running.partition)?.seen.join(&context);
                     }
                     reads.same.remove(from);
-                    reads.replies.insert(from, ReplicaRows::new(rows, context));
+                    reads.replies.insert(from, ReplicaRows::new((rows, description), context));
                     reads.hear(from, ack(cx, from, None, false), reading.novice);
                 }
                 Rows::Hinted { deltas } => {
@@ -658,15 +658,16 @@ fn read_locally(
     let may_abridge = alone && !running.skips_digests || matches!(reads.reread, Reread::NotSent);
     let is_abridged = may_abridge && plain.is_none() && cx.replica.is_cluttered(key);
     let rows = if plain.is_some() {
-        Vec::new()
+        (Vec::new(), None)
     } else if is_abridged {
         cx.stats.add("reads_abridged_total", 1);
-        Vec::from_iter(abridged::read(cx, running, scope)?)
+        let (rows, description) = abridged::read(cx, running, scope)?;
+        (Vec::from_iter(rows), description)
     } else if may_abridge {
         // This returns all rows, and notes whether the key has become cluttered.
-        cx.replica.read_live(cx.overlay, key, scope, (omit, wall_ms))?
+        cx.replica.read_live_described(cx.overlay, key, scope, (omit, wall_ms))?
     } else {
-        cx.replica.read(cx.overlay, key, scope)?
+        cx.replica.read_described(cx.overlay, key, scope, None)?
     };
     let shortcut = match &plain {
         Some(rows) => Some(Shortcut::Digest(rows.digest())),

@@ -10,25 +10,29 @@ use crate::data::object::Object;
 use crate::data::path::{Component, Path};
 use crate::data::row;
 use crate::data::row::Row;
+use crate::node::replica::read::DescribedRows;
+use crate::wire::indexed::Description;
 use crate::wire::message::{GLANCE, RepairRow, Scope};
 
 /// One owner's reply to a read: its rows in the requested scope, and its causal context for the partition.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct ReplicaRows {
     pub rows: BTreeMap<Path, Row>,
     pub context: Context,
+    /// Set in the reply to an indexed read.
+    pub(crate) description: Option<Box<Description>>,
 }
 
 impl ReplicaRows {
-    pub fn new(rows: Vec<(Path, Row)>, context: Context) -> Self {
-        Self { rows: rows.into_iter().collect(), context }
+    pub(crate) fn new((rows, description): DescribedRows, context: Context) -> Self {
+        Self { rows: rows.into_iter().collect(), context, description }
     }
 }
 
 /// Merges the owners' rows, then applies the hinted mutations that no owner has seen.
 pub fn join(held: &[(NodeId, ReplicaRows)], hinted: &[Delta], scope: &Scope) -> Object {
     let mut parts = held.iter().map(|(_, held)| held);
-    let mut sum = parts.next().cloned().unwrap_or(ReplicaRows { rows: BTreeMap::new(), context: Context::default() });
+    let mut sum = parts.next().cloned().unwrap_or_default();
     for part in parts {
         if part.rows == sum.rows {
             sum.context.join(&part.context);

@@ -10,7 +10,8 @@ use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::node_set::{NodeMap, NodeSet};
 use crate::node::coordinator::quorum::Quorum;
 use crate::node::coordinator::retry::duplicate::EarlierAttempt;
-use crate::node::replica::cache::packed::{Packed, digest};
+use crate::node::replica::cache::packed::Packed;
+use crate::node::replica::read::reply_digest;
 use crate::node::session::Demand;
 use crate::wire::message::{Scope, Shortcut};
 
@@ -235,7 +236,8 @@ impl ReadPhase {
     /// Returns the shortcut to offer to other owners, or `None` if they must send all their rows.
     pub(in crate::node::coordinator) fn shortcut(&self) -> Option<Shortcut> {
         let local = self.local.as_ref().filter(|_| matches!(self.reread, Reread::NotSent))?;
-        Some(local.shortcut.unwrap_or_else(|| Shortcut::Digest(digest(&local.held.rows))))
+        let digest = || Shortcut::Digest(reply_digest(&local.held.rows, local.held.description.as_deref()));
+        Some(local.shortcut.unwrap_or_else(digest))
     }
 
     /// Returns the nodes that were asked and have neither replied nor failed.

@@ -94,7 +94,7 @@ pub(super) fn compare_windows(cx: &mut RequestContext, mut running: Box<InFlight
     // An owner whose digest matched has the local rows.
     let held = local.map(|local| local.held).into_iter().chain(replies.into_iter().map(|(_, held)| held));
     let trusted = if cx.options.planted == InjectedBug::ScoreListsTrusted { 1 } else { usize::MAX };
-    let replies = held.take(trusted).map(|held| Object { rows: held.rows }).collect();
+    let replies = held.take(trusted).map(|held| (Object { rows: held.rows }, held.description)).collect();
     match running.paging.walk.as_mut().and_then(|walk| walk.compare(replies, &hinted)) {
         Some(rows) => Ok(Next::Answer(running, rows, owner)),
         None => read_on(cx, running),

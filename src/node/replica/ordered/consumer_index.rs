@@ -13,15 +13,17 @@ use super::score_index::pending_elements;
 use crate::data::list::End;
 use crate::data::object::Object;
 use crate::data::op::Key;
-use crate::data::path::{Path, key_prefix, lookup_key};
+use crate::data::path::{key_prefix, lookup_key};
 use crate::data::row::Row;
 use crate::data::section::Section;
 use crate::data::stream::StreamId;
 use crate::node::replica::garbage::Abridgement;
+use crate::node::replica::read::DescribedRows;
 use crate::node::replica::rules::Rulebook;
 use crate::node::replica::{Overlay, Replica, decode, get_row};
 use crate::node::types::group::rows::PendingRow;
 use crate::storage::{Space, StoreError};
+use crate::wire::indexed::Description;
 use crate::wire::indexed::holdings::{Holdings, Survey};
 use crate::wire::message::{PAGE_BYTES, STEP_ROWS};
 
@@ -165,14 +167,14 @@ impl Replica {
         (self.objects.capacity() / CAPACITY_DIVISOR / ENTRY_BYTES) as usize
     }
 
-    /// Returns the key's expiry rows, and a [`Holdings`] row if this replica can answer, sorted by path.
+    /// Returns the key's expiry rows, and the [`Holdings`] if this replica can answer.
     pub(in crate::node::replica) fn read_holdings(
         &mut self,
         overlay: &Overlay,
         key: &Key,
         survey: &Survey,
         how: Option<Abridgement>,
-    ) -> Result<Vec<(Path, Row)>, StoreError> {
+    ) -> Result<DescribedRows, StoreError> {
         self.scores.failure.clone().map_or(Ok(()), Err)?;
         let (prefix, section) = (key_prefix(self.partition_of(key), key), Section::pending(&survey.group));
         let (mut rules, head) =
@@ -216,7 +218,7 @@ impl Replica {
             self.consumers.keep(&indexed, Group { used: self.consumers.surveys, ..group }, weight_max);
         }
         built?;
-        Ok(rules.known.rows.into_iter().chain(holdings.map(|holdings| holdings.row())).collect())
+        Ok((Vec::from_iter(rules.known.rows), holdings.map(|holdings| Box::new(Description::Holdings(holdings)))))
     }
 
     /// Follows the `changed` rows of a section, whose names and row keys are given, if the section is an indexed group's.

@@ -19,6 +19,7 @@ use crate::node::replica::direct::only_value;
 use crate::node::replica::rules::Rulebook;
 use crate::node::replica::{Overlay, Replica};
 use crate::storage::{Space, StoreError};
+use crate::wire::indexed::expired::Expired;
 use crate::wire::indexed::window::Window;
 
 /// The most entries that a direct answer skips and returns. A longer read takes a walk, which lets other requests run.
@@ -162,8 +163,15 @@ impl Replica {
         let mut live = head.generations().iter().filter(|it| expiries.is_alive(**it, None, as_of.wall_ms));
         let (Some(generation), None, false) = (live.next(), live.next(), head.has_unsorted()) else { return Ok(None) };
         let (range, reverse, limit) = (selection.range.clone(), selection.reverse, ranks.end.min(ENTRIES_MAX) as u32);
-        let window =
-            Window { range, reverse, after: None, before: None, expired: Vec::new(), limit, counts_only: false };
+        let window = Window {
+            range,
+            reverse,
+            after: None,
+            before: None,
+            expired: Expired::default(),
+            limit,
+            counts_only: false,
+        };
         let mut found = Found::default();
         found.scan(overlay, &generation_start(&prefix, *generation), &window)?;
         let Found { positions, unsure, ends } = found;

@@ -12,10 +12,12 @@ use crate::data::row::Row;
 use crate::data::section::Section;
 use crate::data::stream::StreamId;
 use crate::node::replica::garbage::Abridgement;
+use crate::node::replica::read::DescribedRows;
 use crate::node::replica::{Overlay, Replica, corrupt, get_row, try_scan};
 use crate::node::types::group::delivery::interleave;
 use crate::node::types::group::rows::Group;
 use crate::storage::{Extent, Space, StoreError};
+use crate::wire::indexed::Description;
 use crate::wire::indexed::group::{Cursor, Lookup, Report};
 use crate::wire::message::{PAGE_BYTES, row_bytes};
 
@@ -23,14 +25,14 @@ use crate::wire::message::{PAGE_BYTES, row_bytes};
 const PASSED_MAX: u64 = 8_192;
 
 impl Replica {
-    /// Returns the key's expiry rows, a [`Report`] row and about a page of the rows in `lookup`, sorted by path.
+    /// Returns the key's expiry rows, about a page of the rows in `lookup`, and their [`Report`].
     pub(in crate::node::replica) fn read_lookup(
         &mut self,
         overlay: &Overlay,
         key: &Key,
         Lookup { group, consumer, ids, limit, cursor }: Lookup,
         how: Option<Abridgement>,
-    ) -> Result<Vec<(Path, Row)>, StoreError> {
+    ) -> Result<DescribedRows, StoreError> {
         if let Some(failure) = &self.scores.failure {
             return Err(failure.clone());
         }
@@ -96,7 +98,7 @@ impl Replica {
         report.end_before(new.map(|(dot, id, _)| (dot, id)));
         report.cursor = cursor;
         rules.cover(overlay, &prefix, &rows)?;
-        Ok(rules.known.rows.into_iter().chain([report.row()]).chain(rows).collect())
+        Ok((rules.known.rows.into_iter().chain(rows).collect(), Some(Box::new(Description::Report(report)))))
     }
 }
 

@@ -18,9 +18,11 @@ use crate::data::section::Section;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::garbage::Abridgement;
 use crate::node::replica::log::log_entry;
+use crate::node::replica::read::DescribedRows;
 use crate::node::replica::rules::Rulebook;
 use crate::node::replica::{Overlay, Replica, decode};
 use crate::storage::{Extent, StoreError};
+use crate::wire::indexed::Description;
 use crate::wire::indexed::stretch::{Change, Outline, Stretch};
 use crate::wire::message::{PAGE_BYTES, row_bytes};
 
@@ -28,21 +30,21 @@ use crate::wire::message::{PAGE_BYTES, row_bytes};
 const CHANGES_MAX: usize = 1_024;
 
 impl Replica {
-    /// Returns the key's expiry rows, the rows of the elements in `stretch`, and an [`Outline`] row, sorted by path.
+    /// Returns the key's expiry rows, the rows of the elements in `stretch`, and their [`Outline`].
     pub(in crate::node::replica) fn read_stretch(
         &mut self,
         overlay: &Overlay,
         key: &Key,
         stretch: &Stretch,
         how: Option<Abridgement>,
-    ) -> Result<Vec<(Path, Row)>, StoreError> {
+    ) -> Result<DescribedRows, StoreError> {
         if let Some(failure) = &self.scores.failure {
             return Err(failure.clone());
         }
         let prefix = key_prefix(self.partition_of(key), key);
         let rules = &mut self.listed_rules(overlay, key, &prefix, how)?;
-        rules.cover_generations(overlay, &prefix, &stretch.expired)?;
-        let stretch = &Stretch { expired: self.skipped(&stretch.expired, &rules.known), ..stretch.clone() };
+        rules.cover_generations(overlay, &prefix, stretch.expired.generations())?;
+        let stretch = &Stretch { expired: stretch.expired.skipped_by(&rules.known), ..stretch.clone() };
         let (entries, mut outline) = self.first_entries(overlay, &prefix, stretch, rules)?;
         let listed = entries.iter().take(if stretch.counts_only { 0 } else { stretch.limit.max(1) as usize });
         let uncopied = listed.filter(|entry| row_in(&entry.value).is_none());
@@ -84,9 +86,8 @@ impl Replica {
             }
         }
         let mut reply = Vec::from_iter(std::mem::take(&mut rules.known.rows));
-        reply.push(outline.row());
         reply.extend(rows);
-        Ok(reply)
+        Ok((reply, Some(Box::new(Description::Outline(outline)))))
     }
 
     /// Returns the entries in `stretch` and at least one more if the list goes on, with the list's length and digest. The

@@ -13,14 +13,15 @@ use crate::data::collect::CollectTree;
 use crate::data::id::hash64;
 
 use crate::data::op::Key;
-use crate::data::path::{Path, key_prefix};
-use crate::data::row::Row;
+use crate::data::path::key_prefix;
 use crate::data::sorted::{self, Position, Range};
 use crate::data::types::FIELD_COMPONENTS;
 use crate::node::replica::garbage::{Abridgement, Omit};
 use crate::node::replica::keys::upper_bound;
+use crate::node::replica::read::DescribedRows;
 use crate::node::replica::{Overlay, Replica, corrupt};
 use crate::storage::{Space, StoreError};
+use crate::wire::indexed::Description;
 use crate::wire::indexed::window::{Summary, Window};
 use crate::wire::message::{PAGE_BYTES, Scope};
 
@@ -42,21 +43,21 @@ pub(super) struct Found {
 }
 
 impl Replica {
-    /// Returns the key's expiry rows, the rows of the first members in `window`, and a [`Summary`] row, sorted by path.
+    /// Returns the key's expiry rows, the rows of the first members in `window`, and their [`Summary`].
     pub(in crate::node::replica) fn read_window(
         &mut self,
         overlay: &Overlay,
         key: &Key,
         window: &Window,
         how: Option<Abridgement>,
-    ) -> Result<Vec<(Path, Row)>, StoreError> {
+    ) -> Result<DescribedRows, StoreError> {
         if let Some(failure) = &self.scores.failure {
             return Err(failure.clone());
         }
         let prefix = key_prefix(self.partition_of(key), key);
         let (mut rules, head) = (self.listed_rules(overlay, key, &prefix, how)?, self.sorted_head(overlay, &prefix)?);
-        rules.cover_generations(overlay, &prefix, head.generations().iter().chain(&window.expired))?;
-        let expired = self.skipped(&window.expired, &rules.known);
+        rules.cover_generations(overlay, &prefix, head.generations().iter().chain(window.expired.generations()))?;
+        let expired = Vec::from_iter(window.expired.skipped_by(&rules.known).generations().copied());
         let changed: BTreeSet<Bytes> = pending(overlay, &prefix).into_keys().map(|(_, field)| field).collect_tree();
         // Members that the current batch has changed may have left the window, so the scan lists as many more.
         let wider = Window { limit: window.limit.saturating_add(changed.len() as u32), ..window.clone() };
@@ -94,7 +95,7 @@ impl Replica {
         }
         let listed = positions.iter().filter(|_| !window.counts_only);
         let fields = listed.map(|position| sorted::field(&position.member)).collect();
-        let mut rows = match how {
+        let rows = match how {
             // The reader must learn of every expiry on which the positions depend.
             Some(how) => {
                 rules.known.rows.extend(self.read_abridged(overlay, key, &Scope::Fields(fields), how)?);
@@ -103,9 +104,8 @@ impl Replica {
             None => self.read(overlay, key, &Scope::Fields(fields))?,
         };
         let names = positions.iter().fold(0, |names, position| names ^ hash64(&position.member));
-        rows.push(Summary { count: positions.len() as u64, names, end }.row());
-        rows.sort_by(|(one, _), (two, _)| one.cmp(two));
-        Ok(rows)
+        let summary = Summary { count: positions.len() as u64, names, end };
+        Ok((rows, Some(Box::new(Description::Summary(summary)))))
     }
 }
 
@@ -192,12 +192,13 @@ mod tests {
     use crate::data::clock::{Hlc, Stamp};
     use crate::data::id::{Dot, Incarnation};
     use crate::data::object::Object;
-    use crate::data::path::{Component, row_key};
-    use crate::data::row::{Generation, Put};
+    use crate::data::path::{Component, Path, row_key};
+    use crate::data::row::{Generation, Put, Row};
     use crate::node::replica::cache::object_cache::Objects;
     use crate::node::tests::Counting;
     use crate::storage::Storage;
     use crate::wire::codec;
+    use crate::wire::indexed::expired::Expired;
 
     fn write(replica: &mut Replica, overlay: &mut Overlay, key: &Key, number: u32, score: f64, generation: u64) {
         let partition = replica.partition_of(key);
@@ -240,7 +241,7 @@ mod tests {
             (Range::Name(name("m02500"), Bound::Unbounded), false, ["m04999", "m02501"]),
             (Range::Name(Bound::Unbounded, name("m00500")), true, ["m00498", "m00499"]),
         ] {
-            let expired = crate::wire::indexed::expired::encode(&rules, 1, |_| true);
+            let expired = Expired::of(&rules, 1, |_| true);
             let window = Window { range, reverse, after: None, before: None, expired, limit: 2, counts_only: false };
             store.read.set(0);
             let rows = Object::new(replica.read(&overlay, &key, &window.scope()).unwrap());

@@ -14,19 +14,19 @@ pub(super) struct Surveyed {
 }
 
 impl Surveyed {
-    /// Returns the answer in rows on which all owners agree.
-    pub fn agreed(rows: &Object) -> Option<Self> {
-        Some(Self { holdings: Holdings::of(&rows.rows)?, expiries: Object::default() })
+    /// Returns the answer on which all owners agree.
+    pub fn agreed(holdings: Holdings) -> Self {
+        Self { holdings, expiries: Object::default() }
     }
 
     /// Returns the answer of an owner that has all pending entries and removals of the others. Leaves only the replies' expiry rows.
     pub fn among(mut replies: Vec<OwnerReply>, hinted: &[Delta]) -> Option<Self> {
-        let answers: Option<Vec<Holdings>> = replies.iter().map(|(rows, _)| Holdings::of(rows)).collect();
-        replies.iter_mut().for_each(|(rows, _)| rows.retain(|path, _| path.component == Component::Deadline));
+        let answers: Option<Vec<Holdings>> = replies.iter().map(|reply| reply.2?.holdings().cloned()).collect();
+        replies.iter_mut().for_each(|(rows, ..)| rows.retain(|path, _| path.component == Component::Deadline));
         let mut answers = answers.filter(|_| hinted.is_empty())?;
         let has_all = |at: &usize| {
             let mut others = answers.iter().zip(&replies);
-            others.all(|(other, (_, context))| other.digest == answers[*at].digest || replies[*at].1.covers(context))
+            others.all(|(other, (_, context, _))| other.digest == answers[*at].digest || replies[*at].1.covers(context))
         };
         let at = answers.iter().position(|answer| answer.is_unfinished).or_else(|| (0..answers.len()).find(has_all))?;
         Some(Self { holdings: answers.swap_remove(at), expiries: Object { rows: replies[at].0.clone() } })

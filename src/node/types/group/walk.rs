@@ -14,7 +14,7 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::{Reply, RequestError};
 use crate::data::path::Component;
-use crate::data::row::{Generation, Row};
+use crate::data::row::Row;
 use crate::data::section::Section;
 use crate::data::stream::StreamId;
 use crate::data::stream_group::{DELIVERED_MAX, GroupAction as Action, GroupOp};
@@ -22,6 +22,8 @@ use crate::node::types::list::align::{Aligned, Aligner};
 use crate::node::types::list::walk::LISTED_MAX;
 use crate::node::types::stream::walk::Listed;
 use crate::node::types::walk::{Narrowed, OwnerReply, Progress, WalkLimits};
+use crate::wire::indexed::Description;
+use crate::wire::indexed::expired::Expired;
 use crate::wire::indexed::group::{Lookup, Report};
 use crate::wire::indexed::holdings::{Holdings, Survey};
 use crate::wire::indexed::stretch::{Part, Stretch};
@@ -42,7 +44,7 @@ enum Phase {
 }
 
 impl Phase {
-    fn new(task @ Task { op, ids, .. }: &Task, wanted: Wanted, expired: &[Generation]) -> Self {
+    fn new(task @ Task { op, ids, .. }: &Task, wanted: Wanted, expired: &Expired) -> Self {
         let (group, consumer) = (op.group.clone(), op.consumer().cloned());
         let (ids, limit, cursor) = match wanted {
             Wanted::Ids => (ids.iter().copied().take(LISTED_MAX as usize).collect(), 0, None),
@@ -60,11 +62,11 @@ impl Phase {
     }
 
     /// Returns the read of the first row of `section`, with the rows of the group and its consumer.
-    fn stretch(op: &GroupOp, section: Section, expired: &[Generation]) -> Stretch {
+    fn stretch(op: &GroupOp, section: Section, expired: &Expired) -> Stretch {
         // The names must be sorted.
         let mut names = Vec::from_iter(op.consumer().map(|name| Section::consumers(&op.group).field(name)));
         names.extend([Section::GROUPS.field(&op.group), Section::HEAD.field(&[])]);
-        let (part, expired) = (Part { section, until: None, names }, expired.to_vec());
+        let (part, expired) = (Part { section, until: None, names }, expired.clone());
         Stretch { from: End::Left, after: None, limit: 1, counts_only: false, expired, since: None, part }
     }
 }
@@ -81,7 +83,7 @@ pub(crate) struct GroupWalk {
     unfinished: u16,
     /// True once a later phase relies on a survey.
     has_surveyed: bool,
-    expired: Vec<Generation>,
+    expired: Expired,
     /// The placement and start ID of the group in the previous phase, if there was one. Both are zero without a group.
     placement: Option<(u64, StreamId)>,
 }
@@ -89,7 +91,7 @@ pub(crate) struct GroupWalk {
 impl GroupWalk {
     pub(super) fn new(op: &GroupOp, limits: WalkLimits) -> Self {
         let task = Task::new(op.clone(), limits);
-        let phase = Phase::new(&task, task.first_read(), &[]);
+        let phase = Phase::new(&task, task.first_read(), &Expired::default());
         let (aligner, report, surveyed, expired) = Default::default();
         Self { task, phase, aligner, report, surveyed, unfinished: 0, has_surveyed: false, expired, placement: None }
     }
@@ -102,12 +104,21 @@ impl GroupWalk {
         }
     }
 
-    pub fn expired(&self) -> &[Generation] {
+    pub fn expired(&self) -> &Expired {
         &self.expired
     }
 
     pub fn has_progress(&self) -> bool {
         self.placement.is_some() || self.has_surveyed
+    }
+
+    pub fn agree(&mut self, description: Option<Description>) {
+        (self.report, self.surveyed) = (None, None);
+        match description {
+            Some(Description::Report(report)) => self.report = Some(report),
+            Some(Description::Holdings(holdings)) => self.surveyed = Some(Surveyed::agreed(holdings)),
+            other => self.aligner.agree(other),
+        }
     }
 
     /// Drops every value that some owner may have left out, because the merge would take it for removed.
@@ -117,13 +128,13 @@ impl GroupWalk {
             Phase::Survey(_) => return self.surveyed = Surveyed::among(replies, hinted),
             Phase::Lookup(lookup) => lookup,
         };
-        let reports: Option<Vec<Report>> = replies.iter().map(|(rows, _)| Report::of(rows)).collect();
+        let reports: Option<Vec<Report>> = replies.iter().map(|reply| reply.2?.report().cloned()).collect();
         let report = reports.and_then(|reports| reports.into_iter().reduce(Report::joined));
         let answered = report.as_ref().map_or(0, |report| report.answered as usize);
         let answered: BTreeSet<StreamId> = lookup.ids.iter().copied().take(answered).collect_tree();
         let listing = report.as_ref().and_then(|report| Some((report, report.cursor.as_ref()?)));
         let pending = Section::pending(&lookup.group);
-        for (rows, _) in replies {
+        for (rows, ..) in replies {
             rows.retain(|path, row| {
                 let Row::Field(values) = row else { return path.component == Component::Deadline };
                 let name = Section::ENTRIES.name_at(path).or_else(|| pending.name_at(path));
@@ -168,8 +179,7 @@ impl GroupWalk {
 
     /// Returns the phase that uses the answer to a survey, or that scans the group if no answer holds.
     fn after_survey(&mut self, survey: Survey, page: &Page) -> Result<Phase, RequestError> {
-        let (section, surveyed) =
-            (Section::pending(&survey.group), Surveyed::agreed(page.object).or(self.surveyed.take()));
+        let (section, surveyed) = (Section::pending(&survey.group), self.surveyed.take());
         let wanted = match surveyed.filter(|it| it.is_live(page.object, page.wall_ms)).map(|it| it.holdings) {
             Some(Holdings { is_unfinished: true, .. }) if self.unfinished < UNFINISHED_MAX => {
                 self.unfinished += 1;
@@ -212,7 +222,7 @@ impl GroupWalk {
                 return self.task.take_rows(page, &Section::pending(&self.task.op.group), listed, rest);
             }
             Phase::Lookup(lookup) => {
-                let Some(report) = Report::of(&rows.rows).or(self.report.take()) else {
+                let Some(report) = self.report.take() else {
                     return Err(RequestError::Protocol("an owner answered a read of a group without a report".into()));
                 };
                 return match lookup.limit {

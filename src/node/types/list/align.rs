@@ -22,7 +22,8 @@ use crate::data::path::{Component, Path};
 use crate::data::row::Generation;
 use crate::data::section::Section;
 use crate::node::types::walk::OwnerReply;
-use crate::wire::indexed;
+use crate::wire::indexed::Description;
+use crate::wire::indexed::expired::Expired;
 use crate::wire::indexed::stretch::{Change, Outline, Stretch};
 
 /// The extent of the merged replies.
@@ -56,8 +57,13 @@ pub(crate) struct Aligner {
 }
 
 impl Aligner {
+    pub fn agree(&mut self, description: Option<Description>) {
+        self.aligned =
+            if let Some(Description::Outline(outline)) = description { Some(Aligned::agreed(outline)) } else { None };
+    }
+
     pub fn align(&mut self, stretch: &Stretch, replies: Vec<OwnerReply>, hinted: &[Delta]) {
-        let rows = replies.iter().flat_map(|(rows, _)| rows.iter());
+        let rows = replies.iter().flat_map(|(rows, ..)| rows.iter());
         let expiries = rows.filter(|(path, _)| path.component == Component::Deadline);
         self.reported = Object::new(expiries.map(|(path, row)| (path.clone(), row.clone())));
         self.aligned = align(stretch, replies, hinted);
@@ -69,16 +75,14 @@ impl Aligner {
         rows: &Object,
         evaluated: &Object,
         wall_ms: u64,
-    ) -> Result<(Aligned, Vec<Generation>), RequestError> {
-        let Some(aligned) = Outline::of(&rows.rows).map(Aligned::agreed).or(self.aligned.take()) else {
+    ) -> Result<(Aligned, Expired), RequestError> {
+        let Some(aligned) = self.aligned.take() else {
             return Err(RequestError::Protocol("an owner answered a read of a list without an outline".into()));
         };
         // The merge drops a generation that one owner has garbage-collected, but another owner may still count it.
         let is_collected = |generation| generation != Generation(0) && rows.expiry(generation).is_none();
-        let mut expired = indexed::expired::encode(&std::mem::take(&mut self.reported), wall_ms, is_collected);
-        expired.extend(indexed::expired::encode(evaluated, wall_ms, |_| true));
-        expired.sort_unstable();
-        Ok((aligned, expired))
+        let collected = Expired::of(&std::mem::take(&mut self.reported), wall_ms, is_collected);
+        Ok((aligned, collected.joined(Expired::of(evaluated, wall_ms, |_| true))))
     }
 }
 
@@ -87,7 +91,7 @@ impl Aligner {
 fn align(stretch: &Stretch, mut replies: Vec<OwnerReply>, hinted: &[Delta]) -> Option<Aligned> {
     let aligned = extend(stretch, &mut replies, hinted);
     let end = aligned.as_ref().filter(|_| !stretch.counts_only).map(|aligned| aligned.end.as_ref());
-    for (rows, _) in replies {
+    for (rows, ..) in replies {
         rows.retain(|path, _| {
             path.component == Component::Deadline
                 || end.is_some_and(|end| is_in(stretch, path, end) || stretch.part.is_named(path))
@@ -102,12 +106,12 @@ fn is_in(stretch: &Stretch, path: &Path, end: Option<&Bytes>) -> bool {
 
 /// Continues the explained replies with the rows of the base.
 fn extend(stretch: &Stretch, replies: &mut [OwnerReply], hinted: &[Delta]) -> Option<Aligned> {
-    let outlines: SmallVec<[Outline; 3]> = replies.iter().map(|(rows, _)| Outline::of(rows)).collect::<Option<_>>()?;
+    let outlines: SmallVec<[&Outline; 3]> = replies.iter().map(|reply| reply.2?.outline()).collect::<Option<_>>()?;
     let mut all = Context::default();
-    replies.iter().for_each(|(_, context)| all.join(context));
+    replies.iter().for_each(|(_, context, _)| all.join(context));
     // An owner that lacks an expiry row or a marker counts elements that are not live.
     let rules =
-        replies.iter().flat_map(|(rows, _)| rows.iter().take_while(|(path, _)| path.component <= Component::Deadline));
+        replies.iter().flat_map(|(rows, ..)| rows.iter().take_while(|(path, _)| path.component <= Component::Deadline));
     let rules: Vec<_> = rules.flat_map(|(_, row)| row.dots()).collect();
     // A replica that answers alone gives no causal context.
     let has_rule =
@@ -115,12 +119,12 @@ fn extend(stretch: &Stretch, replies: &mut [OwnerReply], hinted: &[Delta]) -> Op
     let lacks_rules =
         SmallVec::<[bool; 8]>::from_iter((0..replies.len()).map(|at| !rules.iter().all(|dot| has_rule(at, *dot))));
     let at = (0..replies.len()).min_by_key(|at| (lacks_rules[*at], replies[*at].1.lacks(&all)))?;
-    let (base, known) = (&outlines[at], replies[at].1);
+    let (base, known) = (outlines[at], replies[at].1);
     let base_rows = (replies.len() > 1).then(|| replies[at].0.clone());
     let are_changes_complete = stretch.since.as_ref().is_some_and(|since| known.covers(since));
     let (mut changes, mut ends) =
         (hinted_changes(&stretch.part.section, hinted), SmallVec::from_buf([base.end.clone()]));
-    for ((rows, context), outline) in replies.iter_mut().zip(&outlines) {
+    for ((rows, context, _), outline) in replies.iter_mut().zip(&outlines) {
         let is_same = outline.digest == base.digest && !stretch.part.section.indexes_only_names();
         let own = match &outline.changes {
             Some(own) if are_changes_complete => &own[..],

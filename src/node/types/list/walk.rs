@@ -10,8 +10,10 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::RequestError;
 use crate::data::path::{Component, Path};
-use crate::data::row::{Generation, Row};
+use crate::data::row::Row;
 use crate::node::types::walk::{Narrowed, OwnerReply, Progress, WalkLimits};
+use crate::wire::indexed::Description;
+use crate::wire::indexed::expired::Expired;
 use crate::wire::indexed::stretch::{Part, Stretch};
 use crate::wire::message::{STEP_ROWS, Scope};
 
@@ -53,7 +55,7 @@ impl ListWalk {
             after,
             limit: 0,
             counts_only: false,
-            expired: Vec::new(),
+            expired: Expired::default(),
             since: None,
             part: Part::default(),
         };
@@ -75,11 +77,15 @@ impl ListWalk {
         self.stretch.scope()
     }
 
+    pub fn agree(&mut self, description: Option<Description>) {
+        self.aligner.agree(description);
+    }
+
     pub fn align(&mut self, replies: Vec<OwnerReply>, hinted: &[Delta]) {
         self.aligner.align(&self.stretch, replies, hinted);
     }
 
-    pub fn expired(&self) -> &[Generation] {
+    pub fn expired(&self) -> &Expired {
         &self.stretch.expired
     }
 

@@ -23,11 +23,12 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::{Access, RequestError};
 use crate::data::path::{Component, PLACES, Path};
-use crate::data::row::{Generation, Row};
+use crate::data::row::Row;
 use crate::data::sorted::{self, Position, Range, Selection, SortedOp};
 use crate::data::types::Type;
 use crate::node::types::walk::{Narrowed, Progress};
-use crate::wire::indexed;
+use crate::wire::indexed::Description;
+use crate::wire::indexed::expired::Expired;
 use crate::wire::indexed::window::{Summary, Window};
 use crate::wire::message::{Collection, PAGE_PLACES, STEP_ROWS, Scope};
 
@@ -126,6 +127,8 @@ pub(crate) struct RangeWalk {
     rows: Object,
     /// The latest expiry row of each generation that an owner has reported with a list of members.
     listed_expiries: BTreeMap<Path, Row>,
+    /// The summary on which the replies to the latest read agree.
+    summary: Option<Summary>,
     kept: BTreeSet<Bytes>,
     kept_bytes: usize,
     stride: u64,
@@ -166,7 +169,7 @@ impl RangeWalk {
         let is_bounded = matches!(op, SortedOp::Range { .. }) && borders.is_none();
         let needed = if is_bounded { skip.saturating_add(take).saturating_mul(2).max(WHOLE_MIN) } else { u64::MAX };
         let whole_max = needed.min(whole_max.into()) as u32;
-        let (after, before, expired) = (None, None, Vec::new());
+        let (after, before, expired) = (None, None, Expired::default());
         Some(Self {
             op: op.clone(),
             borders,
@@ -178,6 +181,7 @@ impl RangeWalk {
             skipped: 0,
             rows: Object::default(),
             listed_expiries: BTreeMap::new(),
+            summary: None,
             kept: BTreeSet::new(),
             kept_bytes: 0,
             stride: STRIDE_MAX,
@@ -225,7 +229,7 @@ impl RangeWalk {
         self.kept.len()
     }
 
-    pub fn expired(&self) -> &[Generation] {
+    pub fn expired(&self) -> &Expired {
         &self.window.expired
     }
 
@@ -250,12 +254,15 @@ impl RangeWalk {
 
     /// Compares the owners' replies to a read in score order. Returns their rows for [`RangeWalk::absorb`] if
     /// the replies agree, and no `hinted` write or retried increment needs merging. Otherwise prepares another read.
-    pub fn compare(&mut self, mut replies: Vec<Object>, hinted: &[Delta]) -> Option<Object> {
+    pub fn compare(&mut self, replies: Vec<(Object, Option<Box<Description>>)>, hinted: &[Delta]) -> Option<Object> {
         // A write always reads its members by name, because that read also finds an earlier attempt of the write.
         let may_trust = self.op.access() == Access::Read || self.is_counting();
         let agree = hinted.is_empty() && !replies.is_empty() && replies.windows(2).all(|two| two[0] == two[1]);
+        let (mut replies, descriptions): (Vec<_>, Vec<_>) = replies.into_iter().unzip();
+        let mut summaries = descriptions.iter().flatten().filter_map(|description| description.summary());
         // Only a merged read detects a retried increment that counts twice.
         if agree && may_trust && replies[0].counted_beside().is_empty() {
+            self.summary = summaries.next().cloned();
             return replies.pop();
         }
         if self.step == WalkStage::Count {
@@ -269,7 +276,7 @@ impl RangeWalk {
             let latest = self.listed_expiries.remove(path).into_iter().fold(row.clone(), Row::joined);
             self.listed_expiries.insert(path.clone(), latest);
         }
-        let ends = replies.iter().filter_map(|reply| Summary::of(reply)?.end);
+        let ends = summaries.filter_map(|summary| summary.end.clone());
         let end = self.window.earliest(ends);
         let mut fields: BTreeSet<Bytes> = replies.iter().flat_map(sorted::fields).collect_tree();
         let effects = hinted.iter().flat_map(|delta| &delta.mutations).flat_map(|mutation| &mutation.effects);
@@ -291,7 +298,7 @@ impl RangeWalk {
         let expired = self.expired_generations(evaluated, wall_ms);
         let is_outdated = std::mem::replace(&mut self.window.expired, expired) != self.window.expired;
         self.rows.rows.extend(rows.of(Component::Deadline).map(|(path, row)| (path.clone(), row.clone())));
-        let (summary, was_counting) = (Summary::of(rows), self.is_counting());
+        let (summary, was_counting) = (self.summary.take(), self.is_counting());
         let is_done = match self.step.clone() {
             WalkStage::Whole(_) if next.is_none() => {
                 return Ok(Progress::Done { rows: rows.clone(), skipped: 0, narrowed: None });
@@ -341,13 +348,13 @@ impl RangeWalk {
     ///
     /// The `merged` rows lack an expiry that an abridged read has left out, or that one owner has already collected. An owner
     /// may still add the increments of that generation to a score, and would list the member in the wrong place.
-    fn expired_generations(&self, merged: &Object, wall_ms: u64) -> Vec<Generation> {
+    fn expired_generations(&self, merged: &Object, wall_ms: u64) -> Expired {
         if self.listed_expiries.is_empty() {
-            return indexed::expired::encode(merged, wall_ms, |_| true);
+            return Expired::of(merged, wall_ms, |_| true);
         }
         let mut expiries = Object { rows: self.listed_expiries.clone() };
         expiries.rows.extend(merged.of(Component::Deadline).map(|(path, row)| (path.clone(), row.clone())));
-        indexed::expired::encode(&expiries, wall_ms, |_| true)
+        Expired::of(&expiries, wall_ms, |_| true)
     }
 
     /// Ends a pass through the set. `was_counting` is true if its last read, `evaluated`, only counted members.
@@ -426,7 +433,7 @@ mod tests {
     use super::*;
     use crate::data::clock::{Hlc, Stamp};
     use crate::data::id::{Dot, Incarnation};
-    use crate::data::row::Put;
+    use crate::data::row::{Generation, Put};
 
     const GENERATION: Generation = Generation(5);
 
@@ -451,7 +458,7 @@ mod tests {
         {
             let mut walk = RangeWalk::new(&SortedOp::Range { selection: Selection::highest(2) }, 256).unwrap();
             walk.start_large();
-            assert!(walk.compare(lists.into(), &[]).is_none());
+            assert!(walk.compare(lists.map(|list| (list, None)).into(), &[]).is_none());
             let continues = matches!(walk.absorb(&merged, &merged, None, 1_000), Ok(Progress::Continues));
             assert_eq!((continues, walk.expired().contains(&GENERATION)), (has_expired, has_expired), "case {case}");
         }

@@ -12,13 +12,15 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::{Reply, RequestError};
 use crate::data::path::{Component, Path};
-use crate::data::row::{Generation, Row};
+use crate::data::row::Row;
 use crate::data::section::Section;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::types::list::align::{Aligned, Aligner};
 use crate::node::types::list::walk::{ELEMENTS_MAX, LISTED_MAX};
 use crate::node::types::walk::{Narrowed, OwnerReply, Progress, WalkLimits};
 use crate::node::types::{Facts, Found, Mutations};
+use crate::wire::indexed::Description;
+use crate::wire::indexed::expired::Expired;
 use crate::wire::indexed::stretch::{Part, Stretch};
 use crate::wire::message::{PAGE_BYTES, Scope, row_bytes};
 
@@ -66,7 +68,8 @@ impl Query {
 
     /// Returns the result of this query on all rows of a stream.
     pub fn of_whole(self, object: &Object, wall_ms: u64) -> Listed {
-        let (skip, count, stretch) = (self.skip as usize, self.count as usize, Cursor::new(self, Vec::new()).stretch);
+        let (skip, count, stretch) =
+            (self.skip as usize, self.count as usize, Cursor::new(self, Expired::default()).stretch);
         let all = live_rows(&stretch, object, wall_ms);
         let length = all.len() as u64;
         let names = all.into_iter().map(|(name, ..)| name).filter(|name| stretch.contains(name, None));
@@ -119,7 +122,7 @@ struct Cursor {
 }
 
 impl Cursor {
-    fn new(query: Query, expired: Vec<Generation>) -> Self {
+    fn new(query: Query, expired: Expired) -> Self {
         let Query { section, from, after, until, skip, count, mut names, values } = query;
         names.sort_unstable();
         let (limit, part) = (skip.saturating_add(count).clamp(1, LISTED_MAX) as u32, Part { section, until, names });
@@ -127,7 +130,7 @@ impl Cursor {
         Self { stretch, skip, count, values, listed: None, bytes: 0 }
     }
 
-    fn first(steps: &dyn Steps, limits: WalkLimits, expired: Vec<Generation>) -> Self {
+    fn first(steps: &dyn Steps, limits: WalkLimits, expired: Expired) -> Self {
         let query = steps.query(&mut Read::default(), limits, 0).ok().flatten();
         Self::new(query.unwrap_or_else(Query::last_entry), expired)
     }
@@ -145,7 +148,7 @@ pub(crate) struct StreamWalk {
 
 impl StreamWalk {
     pub fn new(steps: impl Steps + 'static, limits: WalkLimits) -> Self {
-        let cursor = Cursor::first(&steps, limits, Vec::new());
+        let cursor = Cursor::first(&steps, limits, Expired::default());
         Self { steps: Arc::new(steps), limits, cursor, aligner: Aligner::default(), read: Read::default() }
     }
 
@@ -153,11 +156,15 @@ impl StreamWalk {
         self.cursor.stretch.scope()
     }
 
+    pub fn agree(&mut self, description: Option<Description>) {
+        self.aligner.agree(description);
+    }
+
     pub fn align(&mut self, replies: Vec<OwnerReply>, hinted: &[Delta]) {
         self.aligner.align(&self.cursor.stretch, replies, hinted);
     }
 
-    pub fn expired(&self) -> &[Generation] {
+    pub fn expired(&self) -> &Expired {
         &self.cursor.stretch.expired
     }
 
