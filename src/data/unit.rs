@@ -31,23 +31,12 @@ pub(crate) enum Claim {
     Running,
 }
 
-/// The place of a request among those that a node of protocol 8 sends together.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Place {
-    /// The numbers of a transaction are consecutive, also from one group to the next.
-    pub number: u32,
-    pub is_first: bool,
-}
-
 /// A step of a transaction or script, or an operation on the stored scripts.
 ///
 /// The request of an action that is not a [command](Action::is_command) has the operation `Op::Exists`, and counts as a read
 /// unless the action is a bundle that may write.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum Action {
-    /// Waits until the key is free and locks it. The receipt's coordinator is the node that granted the lock. From cluster
-    /// version 7 on, units send `Lock` instead.
-    Begin { unit: u64 },
     /// Runs the request's operation, provided that the transaction or script still has the key's lock.
     Run(LockId),
     /// Keeps the lock by reporting that the transaction or script is still running, with no command in flight.
@@ -63,7 +52,8 @@ pub(crate) enum Action {
     /// Locks the key within `wait_us`, or changes the unit's claim on it. The unit that has `waited_us` longest is next.
     ///
     /// The reply is true if the unit has the key, and false if the holder waits for this unit. Otherwise it is the
-    /// holder's ID as an integer, or 0 if the key is only reserved or about to change hands.
+    /// holder's ID as an integer, or 0 if the key is only reserved or about to change hands. The receipt's coordinator is the
+    /// node that has granted the lock.
     Lock { unit: u64, claim: Claim, waited_us: u64, wait_us: u64 },
     /// Reports that the holder waits at another key for the unit `by`.
     Blocked { lock_id: LockId, by: u64 },
@@ -75,16 +65,8 @@ pub(crate) enum Action {
     Changed { node: NodeId, since: Bytes },
     /// Like `Lock`, and has the owner confirm its copy of the key.
     LockAndConfirm { unit: u64, claim: Claim, waited_us: u64, wait_us: u64 },
-    /// Only a node of protocol 8 sends this. The owner declines it, and that node then sends `Run`.
-    Step { lock_id: LockId, place: Place, is_last: bool, is_timed: bool },
-    /// Only a node of protocol 8 sends this. The owner treats it as `Run`.
-    Defer(LockId),
-    /// Only a node of protocol 8 sends this, for writes that an earlier process of the owner has deferred. It fails.
-    Settle { lock_id: LockId, writes: u32 },
     /// Announces a bundle to the owner that would grant a lock. The receipt names that owner.
     Prepare { unit: u64 },
-    /// Only a node of protocol 8 sends this. The owner declines it, and that node then sends `LockAndConfirm`.
-    Take { lock_id: LockId, place: Place, waited_us: u64 },
     /// The reply is a `Verdict`.
     Bundle(Box<Bundle>),
     /// Queues a transaction for the key's lock, and returns the owner's stamp as an integer. Returns false if the key stays busy.
@@ -103,8 +85,7 @@ impl Action {
             Action::Run(lock_id) | Action::Renew(lock_id) | Action::End(lock_id) | Action::Blocked { lock_id, .. } => {
                 Some(*lock_id)
             }
-            Action::Step { lock_id, .. } | Action::Defer(lock_id) | Action::Settle { lock_id, .. } => Some(*lock_id),
-            Action::Take { lock_id, .. } | Action::Stamp { lock_id, .. } | Action::Hold(lock_id) => Some(*lock_id),
+            Action::Stamp { lock_id, .. } | Action::Hold(lock_id) => Some(*lock_id),
             Action::Bundle(bundle) => match bundle.turn {
                 Turn::Free { probe } => probe,
                 Turn::Held { lock_id, .. } => Some(lock_id),
@@ -116,6 +97,6 @@ impl Action {
 
     /// Returns true if the action executes the request's operation.
     pub fn is_command(&self) -> bool {
-        matches!(self, Action::Run(_) | Action::Step { .. } | Action::Defer(_) | Action::Visit { .. })
+        matches!(self, Action::Run(_) | Action::Visit { .. })
     }
 }

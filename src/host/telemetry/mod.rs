@@ -3,7 +3,7 @@
 //! ```text
 //!  frontend --Completed--> Telemetry::record --> commands (always), slow_log (if slow), export (if sampled)
 //!      | scope: the trace context goes down with each request, and its timing comes back
-//!     lane --> hot_keys (a sample), lane::observer --PeerFrame::Traced--> the peer's lane::observer --> export
+//!     lane --> hot_keys (a sample), lane::observer --FramePart::Traces--> the peer's lane::observer --> export
 //! ```
 //!
 //! Two rules hold throughout:

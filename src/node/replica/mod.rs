@@ -335,10 +335,3 @@ fn undecodable(what: &str, error: &codec::DecodeError) -> StoreError {
 pub(super) fn corrupt(what: &'static str) -> StoreError {
     StoreError::Corrupt { doing: "reading the store", message: format!("{what} is malformed") }
 }
-
-#[cfg(test)]
-impl Replica {
-    pub(super) fn latest(incarnation: Incarnation, partitions: u16, objects: Objects) -> Self {
-        Self::new(incarnation, partitions, objects)
-    }
-}

@@ -11,7 +11,7 @@ use crate::data::consistency::{Consistency, Level};
 use crate::data::id::{OpId, Partition};
 use crate::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, RequestError, Response, SetExpiry};
 use crate::data::terms::Terms;
-use crate::data::unit::{Action, Claim, LockId, Place};
+use crate::data::unit::{Action, Claim, LockId};
 use crate::node::coordinator::unit::bundle::{Destination, Interpreter, Output};
 use crate::node::coordinator::unit::trial::Halt;
 use crate::node::injected_bugs::InjectedBug;
@@ -595,20 +595,6 @@ fn a_queue_excludes_other_locks_until_its_silent_driver_expires() {
 }
 
 #[test]
-fn a_driver_of_protocol_8_is_made_to_send_its_commands_one_by_one() {
-    let mut cluster = Cluster::new();
-    let (lock_id, place) = (cluster.lock_id(7), Place { number: 1, is_first: true });
-    let declined = Err(RequestError::overloaded("the command must wait for the one before it"));
-    assert_eq!(cluster.act_and_wait("k", Action::Take { lock_id, place, waited_us: 0 }), declined);
-    cluster.lock_firmly(7, "k").unwrap();
-    assert_eq!(cluster.act_and_wait("k", Action::Step { lock_id, place, is_last: true, is_timed: false }), declined);
-    let deferred = cluster.act(1, "k", Action::Defer(lock_id), append());
-    assert!(cluster.answer(deferred).0.receipt.owners() >= 2);
-    let settled = cluster.act_and_wait("k", Action::Settle { lock_id, writes: 1 });
-    assert!(matches!(settled, Err(RequestError::Disconnected { mutation: true, .. })));
-}
-
-#[test]
 fn a_transaction_does_not_inherit_a_deleted_ttl_through_a_write_in_flight() {
     // The removal of a page closes no generation.
     let remove = || Op::SetPageRemove { from: 0, limit: 10 };
@@ -658,7 +644,6 @@ fn every_driver_gets_its_lock_from_the_first_owner_with_room_or_else_from_the_la
         for driver in (0..4).filter(|driver| Some(*driver) != down) {
             for action in [
                 Action::Prepare { unit },
-                Action::Begin { unit },
                 Action::Lock { unit, claim, waited_us: 0, wait_us: 0 },
                 Action::LockAndConfirm { unit, claim, waited_us: 0, wait_us: 0 },
             ] {

@@ -35,7 +35,7 @@ impl Cluster {
     /// Returns the direct answer from the first owner's store, and the answer from all of the key's rows.
     fn both_answers(&self, op: &Op) -> (Option<Reply>, Reply) {
         let (overlay, key) = (Overlay::new(&self.nodes[0].2 as &dyn Storage), Key::new("k"));
-        let mut replica = Replica::latest(crate::data::id::Incarnation(1), 1, Objects::new(1 << 20, 7));
+        let mut replica = Replica::new(crate::data::id::Incarnation(1), 1, Objects::new(1 << 20, 7));
         let object = Object::new(replica.read(&overlay, &key, &Scope::Everything).unwrap());
         let as_of = AsOf { wall_ms: self.now.wall_ms, floor: Hlc(0) };
         let direct = replica.answer_directly(&overlay, &key, op.operation(), as_of).unwrap();

@@ -5,7 +5,7 @@ use crate::data::consistency::Consistency;
 use crate::data::op::{Condition, Op, Reply, Request, RequestError, SetExpiry};
 use crate::data::terms::{Terms, TermsError};
 use crate::data::token::SessionToken;
-use crate::data::unit::{Action, LockId};
+use crate::data::unit::{Action, Claim, LockId};
 
 struct Session {
     cluster: Cluster,
@@ -150,7 +150,7 @@ fn foreign_and_future_tokens_are_refused() {
 fn a_transaction_follows_the_session() {
     let mut session = Session::on(Cluster::new());
     session.run_alone(2, put("mine"));
-    session.run_action(1, Action::Begin { unit: 7 }, Op::Exists);
+    session.run_action(1, Action::Lock { unit: 7, claim: Claim::Firm, waited_us: 0, wait_us: 0 }, Op::Exists);
     let action = Action::Run(LockId { unit: 7, node: session.cluster.nodes[0].0 });
     assert_eq!(session.run_action(1, action, Op::Get), text("mine"));
 }

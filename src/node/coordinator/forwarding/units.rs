@@ -31,7 +31,7 @@ impl InFlightRequest {
     fn seeks_grantor(&self) -> bool {
         matches!(
             self.unit.action.as_deref(),
-            Some(Action::Begin { .. } | Action::Lock { .. } | Action::Prepare { .. } | Action::Propose { .. })
+            Some(Action::Lock { .. } | Action::Prepare { .. } | Action::Propose { .. })
         )
     }
 }

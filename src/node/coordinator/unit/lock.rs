@@ -50,9 +50,6 @@ const EXPIRY_MARGIN_US_MAX: u64 = 100_000;
 /// A running unit blocks other keys while it waits, so it counts as having waited this much longer.
 const HEAD_START_US: u64 = 4_000_000;
 
-/// The error text after which a node of protocol 8 sends the commands of a transaction one by one.
-const DECLINED: &str = "the command must wait for the one before it";
-
 /// The state of a request that runs one command of a bundle.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::node::coordinator) enum Part {
@@ -86,17 +83,13 @@ pub struct UnitRole {
 }
 
 impl UnitRole {
-    /// Returns the role of a request, in which the variants of `Lock` and `Run` have their basic form.
+    /// Returns the role of a request, in which a variant of `Lock` has its basic form.
     pub(in crate::node::coordinator) fn new(mut action: Option<Box<Action>>) -> Self {
         let mut confirms = false;
-        if let Some(action) = action.as_deref_mut() {
-            match *action {
-                Action::LockAndConfirm { unit, claim, waited_us, wait_us } => {
-                    (*action, confirms) = (Action::Lock { unit, claim, waited_us, wait_us }, claim != Claim::Reserved);
-                }
-                Action::Defer(lock_id) => *action = Action::Run(lock_id),
-                _ => {}
-            }
+        if let Some(action) = action.as_deref_mut()
+            && let Action::LockAndConfirm { unit, claim, waited_us, wait_us } = *action
+        {
+            (*action, confirms) = (Action::Lock { unit, claim, waited_us, wait_us }, claim != Claim::Reserved);
         }
         Self {
             action,
@@ -452,7 +445,7 @@ impl Units {
             Some(&Action::Lock { unit, .. }) if running.unit.confirms => {
                 return Ok(Break(Next::Confirm(running, unit, Occasion::Claim)));
             }
-            None | Some(Action::Begin { .. } | Action::Lock { .. } | Action::Visit { .. } | Action::Propose { .. }) => {
+            None | Some(Action::Lock { .. } | Action::Visit { .. } | Action::Propose { .. }) => {
                 return Ok(Break(self.wait_for_key(cx, running)));
             }
             Some(Action::Run(lock_id)) => {
@@ -469,12 +462,8 @@ impl Units {
                 }
                 Err(lost())
             }
-            Some(Action::LockAndConfirm { .. } | Action::Defer(_) | Action::Hold(_)) => {
+            Some(Action::LockAndConfirm { .. } | Action::Hold(_)) => {
                 unreachable!("a role holds the basic form")
-            }
-            Some(Action::Step { .. } | Action::Take { .. }) => Err(RequestError::overloaded(DECLINED)),
-            Some(Action::Settle { .. }) => {
-                Err(RequestError::Disconnected { node: view.name_of(me).to_string(), mutation: true })
             }
             Some(&Action::Prepare { unit }) => return Ok(Break(Next::Confirm(running, unit, Occasion::Probe))),
             Some(Action::Renew(lock_id)) => {
@@ -712,7 +701,7 @@ impl Units {
             return Ok(Next::Done);
         };
         let next = cx.requests.get(&ticket).map(|next| (next.partition, next.unit.action.as_deref()));
-        if let Some((partition, Some(&(Action::Begin { unit } | Action::Lock { unit, .. })))) = next {
+        if let Some((partition, Some(&Action::Lock { unit, .. }))) = next {
             if lock.running > 0 {
                 return Ok(Next::Done);
             }
@@ -734,10 +723,7 @@ impl Units {
         let (now_us, margin_us) = (cx.now.mono_us, self.locks.expiry_margin_us());
         let Some(lock) = self.locks.keys.get_mut(key) else { return Ok(Next::Done) };
         let Some(lowest) = lock.queue.lowest() else { return Ok(Next::Done) };
-        let precedes = |(_, ticket): &(u64, Ticket)| {
-            let action = || cx.requests.get(ticket).and_then(|next| next.unit.action.as_deref());
-            *ticket < lock.queue.first_arrival() && !matches!(action(), Some(Action::Begin { .. }))
-        };
+        let precedes = |(_, ticket): &(u64, Ticket)| *ticket < lock.queue.first_arrival();
         let (earlier, ends_us) = (lock.waiting.iter().copied().find(precedes), lowest.active_us + LOCK_TIMEOUT_US);
         let (mut next, mut due_us) = (None, now_us);
         if let Some(place) = earlier {

@@ -28,8 +28,6 @@ const ATTEMPTS_MAX: u32 = 3;
 
 enum Phase {
     Ready,
-    /// The unit takes one key with the request of cluster version 6.
-    Beginning(Key),
     /// The unit holds nothing, and waits for its lowest key.
     Opening,
     /// The unit waits for the declared key with this index.
@@ -80,11 +78,6 @@ impl LockSet {
             refused_by: None,
             blocker: (0, 0),
         }
-    }
-
-    /// Starts to take the only key that a unit can hold before cluster version 7.
-    pub fn begin(&mut self, key: Key) {
-        self.phase = Phase::Beginning(key);
     }
 
     /// Starts to take distinct keys, and those that the unit has inherited.
@@ -178,7 +171,6 @@ impl LockSet {
         let lock = |key: &Key, claim, wait_us| (key.clone(), Action::Lock { unit, claim, waited_us, wait_us });
         match &self.phase {
             Phase::Ready => Vec::new(),
-            Phase::Beginning(key) => vec![(key.clone(), Action::Begin { unit })],
             Phase::Opening => vec![lock(&self.declared[0], Claim::Firm, REPORT_AFTER_US)],
             Phase::Booking(at) => vec![lock(&self.declared[*at], Claim::Reserved, REPORT_AFTER_US)],
             Phase::Reserving(at) => {

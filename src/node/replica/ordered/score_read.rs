@@ -216,7 +216,7 @@ mod tests {
     #[test]
     fn a_window_costs_its_members_and_includes_the_current_batch() {
         let (store, key) = (Counting::default(), Key::new("board"));
-        let mut replica = Replica::latest(Incarnation(1), 4, Objects::new(1 << 20, 7));
+        let mut replica = Replica::new(Incarnation(1), 4, Objects::new(1 << 20, 7));
         let mut overlay = Overlay::new(&store as &dyn Storage);
         let (partition, path) = (replica.partition_of(&key), Path::deadline(Generation(1)));
         let (prefix, incarnation) = (key_prefix(partition, &key), Incarnation(2));
