@@ -15,7 +15,7 @@ use crate::wire::codec::{self, DecodeError, MESSAGE_BYTES_MAX};
 pub(super) const CHECKPOINT_TAG: u8 = b's';
 
 #[derive(Deserialize)]
-struct ListedContext {
+pub(super) struct ListedContext {
     vector: Vec<(Incarnation, u64)>,
     dots: Vec<Dot>,
 }

@@ -7,6 +7,8 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use super::contexts::ListedContext;
+use crate::data::context::Context;
 use crate::data::decimal::Decimal;
 use crate::data::failure::Invalid;
 use crate::data::op::{Reply, Request, RequestError};
@@ -25,6 +27,11 @@ pub(crate) fn decode_with<T: DeserializeOwned>(value: &[u8]) -> Option<(StoredRe
     let result = result.map(OldReply::convert).map_err(OldError::convert);
     let place = place.map(|(position, time_ms)| Place { position, time_ms });
     Some((StoredReply { result, unchanged, place }, rest))
+}
+
+/// Decodes the reply that a serial write of an earlier release has carried, and the causal context that may follow it.
+pub(crate) fn decode_serial(value: &[u8]) -> Option<(StoredReply, Option<Context>)> {
+    decode_with::<Option<ListedContext>>(value).map(|(reply, context)| (reply, context.map(Context::from)))
 }
 
 /// Returns true if the fingerprint of the reply `value` hashes an earlier encoding of its operation. No retry could match it, and
@@ -244,7 +251,6 @@ const MISTAKES: [(Invalid, &str); 14] = [
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::context::Context;
     use crate::data::id::NodeId;
     use crate::data::stream::{Entry, StreamId};
     use crate::data::stream_group::{GroupAction, GroupOp};
@@ -364,7 +370,11 @@ mod tests {
         }
         assert_eq!(StoredReply::decode_whole(POP).map(|(.., popped)| popped.len()), Some(1));
         let serial = [&POP[..10], &[0]].concat();
-        assert_eq!(StoredReply::decode_with::<Option<Context>>(&serial), Some((reply.clone(), None)));
+        assert_eq!(decode_serial(&serial), Some((reply.clone(), None)));
+        // This context has no version vector, and lists the dot 9 of the incarnation 8.
+        let dot = crate::data::id::Dot { incarnation: crate::data::id::Incarnation(8), counter: 9 };
+        let unchecked = [&POP[..10], &[1, 0, 1, 8, 9]].concat();
+        assert_eq!(decode_serial(&unchecked), Some((reply.clone(), Some(Context::from_iter([dot])))));
 
         let current = reply.encode(Some(9), &ShardOptions::new(NodeId(1)));
         assert_eq!(StoredReply::decode(&current, Some(9)), Some(reply));

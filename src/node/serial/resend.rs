@@ -16,6 +16,7 @@ use crate::data::context::{Context, Interval};
 use crate::data::id::{Incarnation, Partition};
 use crate::data::op::Key;
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::migrate;
 use crate::node::replica::Replica;
 use crate::node::replies::StoredReply;
 use crate::storage::StoreError;
@@ -79,7 +80,9 @@ pub(super) fn decode_reply(
     key: &Key,
     value: &[u8],
 ) -> Result<Option<StoredReply>, StoreError> {
-    let Some((reply, unchecked)) = StoredReply::decode_with::<Option<Context>>(value) else { return Ok(None) };
+    let decoded =
+        if codec::is_v7(value) { StoredReply::decode_with(value) } else { migrate::replies::decode_serial(value) };
+    let Some((reply, unchecked)) = decoded else { return Ok(None) };
     let Some(seen) = unchecked else { return Ok(Some(reply)) };
     let news: Vec<Interval> =
         seen.missing(cx.seen(partition)?).filter(|dots| dots.incarnation != Incarnation::SERIAL).collect();
