@@ -73,7 +73,7 @@ impl Evidence<'_> {
         let previous = previous.ok_or("the store may have lost writes")?;
         let claim =
             resume::claim(self.store, &View::of_record(self.record), previous).map_err(|why| why.to_string())?;
-        self.ask_members(claim.ok_or("a confirmation needs another member and cluster version 7")?).await?;
+        self.ask_members(claim.ok_or("a confirmation needs another member")?).await?;
         Ok(previous)
     }
 

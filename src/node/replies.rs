@@ -68,8 +68,9 @@ pub(crate) struct StoredReply {
 impl StoredReply {
     /// Returns the encoded reply, followed by `fingerprint` if there is one.
     pub fn encode(&self, fingerprint: Option<u64>, options: &ShardOptions) -> Bytes {
-        let encode =
-            |reply: &Self| fingerprint.map_or_else(|| codec::encode_v7(reply), |own| codec::encode_v7(&(reply, own)));
+        let encode = |reply: &Self| {
+            fingerprint.map_or_else(|| codec::encode_revised(reply), |own| codec::encode_revised(&(reply, own)))
+        };
         let value = encode(self);
         if value.len() as u64 <= options.value_size_max + FRAMING_BYTES {
             return value;
@@ -79,19 +80,19 @@ impl StoredReply {
 
     /// Like [`Self::encode`], followed by the elements that the write has `popped`, if there are any.
     pub(super) fn encode_with(&self, fingerprint: Option<u64>, popped: &[Removed], options: &ShardOptions) -> Bytes {
-        let whole = fingerprint.filter(|_| !popped.is_empty()).map(|own| codec::encode_v7(&(self, own, popped)));
+        let whole = fingerprint.filter(|_| !popped.is_empty()).map(|own| codec::encode_revised(&(self, own, popped)));
         if let Some(whole) = whole.filter(|whole| whole.len() as u64 <= options.value_size_max + FRAMING_BYTES) {
             return whole;
         }
         let value = self.encode(fingerprint, options);
         // Encoded values are joined without their version byte.
-        if popped.is_empty() { value } else { [&value[..], &codec::encode_v7(&popped)[1..]].concat().into() }
+        if popped.is_empty() { value } else { [&value[..], &codec::encode_revised(&popped)[1..]].concat().into() }
     }
 
     /// Decodes a reply, and the `T` that follows it.
     pub fn decode_with<T: DeserializeOwned>(value: &[u8]) -> Option<(Self, T)> {
-        match codec::is_v7(value) {
-            true => codec::decode_v7(value, codec::MESSAGE_BYTES_MAX).ok(),
+        match codec::is_revised(value) {
+            true => codec::decode_revised(value, codec::MESSAGE_BYTES_MAX).ok(),
             false => migrate::replies::decode_with(value),
         }
     }

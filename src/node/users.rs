@@ -51,7 +51,7 @@ impl UsersState {
     /// Reads the stored state, if there is one.
     pub(crate) fn load(store: &dyn Storage) -> Result<Option<Self>, StoreError> {
         let Some(bytes) = store.get(Space::Meta, KEY)? else { return Ok(None) };
-        let state = codec::decode_v7(&bytes, codec::MESSAGE_BYTES_MAX);
+        let state = codec::decode_revised(&bytes, codec::MESSAGE_BYTES_MAX);
         state
             .map(Some)
             .map_err(|error| StoreError::Corrupt { doing: "decoding the table of users", message: error.to_string() })
@@ -60,7 +60,7 @@ impl UsersState {
     /// Returns the batch that stores this state. The commit must be fsynced.
     pub(crate) fn batch(&self) -> Batch {
         let mut batch = Batch::new();
-        batch.put(Space::Meta, KEY, codec::encode_v7(self));
+        batch.put(Space::Meta, KEY, codec::encode_revised(self));
         batch
     }
 }
@@ -170,7 +170,7 @@ impl UserSync {
     }
 
     fn measure(&mut self) {
-        let bytes = codec::encode_v7(&self.state.table);
+        let bytes = codec::encode_revised(&self.state.table);
         (self.digest, self.table_bytes) = (hash64(&bytes), bytes.len());
     }
 

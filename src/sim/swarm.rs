@@ -97,7 +97,7 @@ fn combine(random: &Random, draw: &mut Random, hurt_us: u64) -> Scenario {
         plan = plan.of_moves(draw);
     }
     plan.nodes = plan.nodes.max(if has_restore { 4 } else { 0 });
-    // A released `Plan` borrows its letters forever, which costs a few bytes per seed.
+    // A `Plan` borrows its letters forever, which costs a few bytes per seed.
     plan.kinds = kinds.leak();
     switch_faults(&mut plan, draw);
     add_short_pauses(&mut plan, &mut random.fork("pauses"));

@@ -21,17 +21,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 
-/// The first byte of every message and stored value. Changing it makes every existing store unreadable; see
-/// `docs/compatibility.md`.
-pub const PROTOCOL_VERSION: u8 = 5;
-
-/// The first byte of the messages that protocol version 6 adds. All other messages are the same in both versions.
-const VERSION_6: u8 = 6;
-
-/// The first byte of a message or stored value whose causal contexts are encoded as intervals. It needs cluster
-/// version 7.
-const VERSION_7: u8 = 7;
-
+/// The first byte of a stored value. Row digests, log fingerprints and feed cursors hash it, so it never changes.
+const STORED: u8 = 5;
+/// The first byte of the stored values whose type has had another layout, or may have held a context that listed its dots.
+const REVISED: u8 = 7;
 /// The first byte of every message on a link.
 const MESSAGE: u8 = 11;
 
@@ -72,17 +65,7 @@ thread_local! {
     static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// Encodes a message or stored value.
-///
-/// ```
-/// use tidewater::data::id::Dot;
-/// use tidewater::data::id::Incarnation;
-/// use tidewater::wire::codec;
-///
-/// let dot = Dot { incarnation: Incarnation(7), counter: 1 };
-/// let bytes = codec::encode(&dot);
-/// assert_eq!(codec::decode::<Dot>(&bytes, 1024), Ok(dot));
-/// ```
+/// Encodes a stored value.
 pub fn encode<T: Serialize>(value: &T) -> Bytes {
     encode_with(value, Bytes::copy_from_slice)
 }
@@ -97,32 +80,22 @@ pub(crate) fn encoded_len<T: Serialize>(value: &T) -> usize {
 
 /// Like [`encode`], but `keep` provides the memory for a short encoding.
 pub(crate) fn encode_with<T: Serialize>(value: &T, mut keep: impl FnMut(&[u8]) -> Bytes) -> Bytes {
-    encode_as(PROTOCOL_VERSION, value, &mut keep)
+    encode_as(STORED, value, &mut keep)
 }
 
-/// Encodes a message that may be sent only on a link of protocol version 6.
-pub(crate) fn encode_v6<T: Serialize>(value: &T) -> Bytes {
-    encode_as(VERSION_6, value, &mut Bytes::copy_from_slice)
+/// Encodes a stored value with the first byte 7, which tells it from an earlier layout of its type.
+pub(crate) fn encode_revised<T: Serialize>(value: &T) -> Bytes {
+    encode_after(REVISED, value)
 }
 
-/// Returns true if `bytes` come from [`encode_v6`].
-pub(crate) fn is_v6(bytes: &[u8]) -> bool {
-    bytes.first() == Some(&VERSION_6)
+/// Returns true if `bytes` come from [`encode_revised`].
+pub(crate) fn is_revised(bytes: &[u8]) -> bool {
+    bytes.first() == Some(&REVISED)
 }
 
-/// Encodes a message or stored value with its causal contexts as intervals, which needs cluster version 7.
-pub(crate) fn encode_v7<T: Serialize>(value: &T) -> Bytes {
-    encode_v7_with(value, Bytes::copy_from_slice)
-}
-
-/// Like [`encode_v7`], but `keep` provides the memory for a short encoding.
-pub(super) fn encode_v7_with<T: Serialize>(value: &T, mut keep: impl FnMut(&[u8]) -> Bytes) -> Bytes {
-    encode_as(VERSION_7, value, &mut keep)
-}
-
-/// Returns true if `bytes` come from [`encode_v7`].
-pub(crate) fn is_v7(bytes: &[u8]) -> bool {
-    bytes.first() == Some(&VERSION_7)
+/// Encodes a stored value whose type has a first byte of its own.
+pub(crate) fn encode_after<T: Serialize>(first: u8, value: &T) -> Bytes {
+    encode_as(first, value, &mut Bytes::copy_from_slice)
 }
 
 /// Encodes a message for a link.
@@ -167,39 +140,35 @@ fn encode_as<T: Serialize>(version: u8, value: &T, keep: &mut dyn FnMut(&[u8]) -
 /// Lengths inside the message are trusted only up to a memory budget: 64 KiB for input of up to 4 KiB, 4 MiB for up to
 /// 256 KiB, and 256 MiB above that. A few malicious bytes therefore cannot cause a huge allocation.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
-    decode_as(PROTOCOL_VERSION, bytes, limit)
+    decode_as(STORED, bytes, limit)
 }
 
 /// Decodes the first fields of a stored value, which may borrow from `bytes`.
 pub(crate) fn decode_start<'a, T: serde::Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
-    let (body, config) = (body(PROTOCOL_VERSION, bytes, MESSAGE_BYTES_MAX)?, bincode::config::standard());
+    let (body, config) = (body(STORED, bytes, MESSAGE_BYTES_MAX)?, bincode::config::standard());
     bincode::serde::borrow_decode_from_slice(body, config).map(|(value, _)| value).map_err(convert_error)
 }
 
 /// Decodes the first fields of a stored value, and returns them with the bytes that follow them.
 pub(crate) fn decode_front<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), DecodeError> {
-    let (body, config) = (body(PROTOCOL_VERSION, bytes, MESSAGE_BYTES_MAX)?, bincode::config::standard());
+    let (body, config) = (body(STORED, bytes, MESSAGE_BYTES_MAX)?, bincode::config::standard());
     let (value, read) = bincode::serde::decode_from_slice(body, config).map_err(convert_error)?;
     Ok((value, &body[read..]))
 }
 
-/// Decodes the output of [`encode_v6`], with the limits of [`decode`].
-pub(crate) fn decode_v6<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
-    decode_as(VERSION_6, bytes, limit)
-}
-
-/// Decodes the output of [`encode_v7`], with the limits of [`decode`].
-pub(crate) fn decode_v7<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
-    decode_as(VERSION_7, bytes, limit)
+/// Decodes the output of [`encode_revised`], with the limits of [`decode`].
+pub(crate) fn decode_revised<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
+    decode_as(REVISED, bytes, limit)
 }
 
 /// Decodes the start of a stored value without copying it. `T` must not allocate, because no memory budget applies.
 pub(crate) fn peek<'a, T: serde::Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
-    let body = bytes.strip_prefix(&[PROTOCOL_VERSION])?;
+    let body = bytes.strip_prefix(&[STORED])?;
     bincode::serde::borrow_decode_from_slice(body, bincode::config::standard()).ok().map(|(value, _)| value)
 }
 
-fn decode_as<T: DeserializeOwned>(expected: u8, bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
+/// Decodes a value whose first byte must be `expected`, with the limits of [`decode`].
+pub(crate) fn decode_as<T: DeserializeOwned>(expected: u8, bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
     let body = body(expected, bytes, limit)?;
     let config = bincode::config::standard().with_limit::<BUDGET_MAX>();
     match bincode::borrow_decode_from_slice_with_context::<usize, Budgeted<T>, _>(body, config, budget(body.len())) {
@@ -344,7 +313,7 @@ mod tests {
         fn arbitrary_bytes_never_panic(mut noise in prop::collection::vec(any::<u8>(), 0..512)) {
             let _ = decode::<ClientFrame>(&noise, LIMIT);
             if let Some(first) = noise.first_mut() {
-                *first = PROTOCOL_VERSION;
+                *first = STORED;
             }
             let _ = decode::<ClientFrame>(&noise, LIMIT);
             let _ = decode::<ServerFrame>(&noise, LIMIT);
@@ -388,7 +357,7 @@ mod tests {
         let mut bytes = encode(&5_u64).to_vec();
         bytes[0] = 9;
         let error = decode::<u64>(&bytes, LIMIT).expect_err("another version");
-        assert_eq!(error, DecodeError::WrongVersion { theirs: 9, ours: PROTOCOL_VERSION });
+        assert_eq!(error, DecodeError::WrongVersion { theirs: 9, ours: STORED });
         assert!(error.to_string().contains('9'));
         assert_eq!(decode::<u64>(&[], LIMIT), Err(DecodeError::Empty));
     }
@@ -397,7 +366,7 @@ mod tests {
     fn a_huge_declared_length_is_rejected() {
         // The varint marker 253 announces a u64, so these ten bytes claim a length of at least 1 GiB.
         for claimed in [1_u64 << 60, 1 << 30, u64::MAX] {
-            let mut bytes = vec![PROTOCOL_VERSION, 253];
+            let mut bytes = vec![STORED, 253];
             bytes.extend_from_slice(&claimed.to_le_bytes());
             assert!(decode::<Bytes>(&bytes, LIMIT).is_err());
             assert!(decode::<String>(&bytes, LIMIT).is_err());

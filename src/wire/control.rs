@@ -115,11 +115,11 @@ pub(crate) enum HandoverBody {
         operations_from: Option<OpId>,
     },
     State(Box<HandoverState>),
-    /// Like `Ask`, but the reply omits the operation IDs that the sender already has. Needs cluster version 7.
+    /// Like `Ask`, but the reply omits the operation IDs that the sender already has.
     Compare(OperationDigests),
-    /// A step in copying a snapshot of the partition, during a layout change or outside one. Needs cluster version 7.
+    /// A step in copying a snapshot of the partition, during a layout change or outside one.
     Snapshot(SnapshotBody),
-    /// This and the following variants need cluster version 8.
+    /// Asks for the rows of a full sync that differ from these digests.
     CompareRows(Box<RowDigests>),
     /// The answer to `CompareRows`.
     DifferingRows(Box<SyncPage>),

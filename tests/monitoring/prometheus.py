@@ -22,11 +22,9 @@ import urllib.request
 from pathlib import Path
 
 MONITORING = Path(__file__).resolve().parents[2] / "deploy" / "monitoring"
-# Released names to which promtool objects. The first three have twins in base units; in the last, "counter" is the
+# Released names to which promtool objects. The first has a twin in base units; in the second, "counter" is the
 # data type.
 RELEASED_NAMES = {
-    "tidewater_wall_clock_ms",
-    "tidewater_time_ms",
     "tidewater_certificate_days_left",
     "tidewater_counter_rows_dropped_total",
 }

@@ -64,7 +64,7 @@ pub(crate) struct PartitionInventory {
 
 impl Inventory {
     pub(crate) fn encode(&self) -> Bytes {
-        codec::encode_v7(self)
+        codec::encode_revised(self)
     }
 
     /// Reads and decodes every row, log entry and hint of `store`. Keys expired by `as_of_ms` are not counted.

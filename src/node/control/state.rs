@@ -38,7 +38,7 @@ impl ControlState {
     /// Reads the stored state, if there is one.
     pub(crate) fn load(store: &dyn Storage) -> Result<Option<Self>, StoreError> {
         let Some(bytes) = store.get(Space::Meta, KEY)? else { return Ok(None) };
-        let state = codec::decode_v7(&bytes, codec::MESSAGE_BYTES_MAX);
+        let state = codec::decode_revised(&bytes, codec::MESSAGE_BYTES_MAX);
         state
             .map(Some)
             .map_err(|error| StoreError::Corrupt { doing: "decoding the cluster record", message: error.to_string() })
@@ -47,7 +47,7 @@ impl ControlState {
     /// Returns the batch that stores this state. The commit must be fsynced.
     pub(crate) fn batch(&self, store: &dyn Storage) -> Batch {
         let mut overlay = Overlay::new(store);
-        overlay.put(Space::Meta, KEY.to_vec(), codec::encode_v7(self));
+        overlay.put(Space::Meta, KEY.to_vec(), codec::encode_revised(self));
         overlay.into_batch()
     }
 }

@@ -13,6 +13,8 @@ use crate::ring::record::Record;
 use crate::storage::{Batch, Space, Storage, StoreError};
 use crate::wire::codec;
 
+/// The first byte of this module's stored values.
+const FIRST_BYTE: u8 = 6;
 const HISTORY_KEY: &[u8] = b"Former";
 const MARK_KEY: &[u8] = b"Followed";
 /// The most stores that are remembered for one member.
@@ -99,14 +101,14 @@ impl ListedAddress {
 
 fn read<T: DeserializeOwned>(store: &dyn Storage, key: &[u8]) -> Result<Option<T>, StoreError> {
     let Some(bytes) = store.get(Space::Meta, key)? else { return Ok(None) };
-    codec::decode_v6(&bytes, codec::MESSAGE_BYTES_MAX)
+    codec::decode_as(FIRST_BYTE, &bytes, codec::MESSAGE_BYTES_MAX)
         .map(Some)
         .map_err(|error| StoreError::Corrupt { doing: "checking for replaced machines", message: error.to_string() })
 }
 
 fn write(store: &dyn Storage, key: &'static [u8], value: &impl Serialize) -> Result<(), StoreError> {
     let mut batch = Batch::new();
-    batch.put(Space::Meta, key, codec::encode_v6(value).to_vec());
+    batch.put(Space::Meta, key, codec::encode_after(FIRST_BYTE, value).to_vec());
     store.commit(&batch, true)
 }
 

@@ -35,10 +35,10 @@ impl From<ListedContext> for Context {
 
 /// Rewrites the two contexts with which a checkpoint begins. Always returns true, so that the scan goes on.
 pub(super) fn convert_checkpoint(key: &[u8], value: &[u8], batch: &mut Batch) -> Result<bool, StoreError> {
-    if !codec::is_v7(value) {
+    if !codec::is_revised(value) {
         let (contexts, rest) =
             codec::decode_front::<[ListedContext; 2]>(value).map_err(|error| undecodable("a checkpoint", &error))?;
-        batch.put(Space::Meta, key.to_vec(), [&codec::encode_v7(&contexts.map(Context::from)), rest].concat());
+        batch.put(Space::Meta, key.to_vec(), [&codec::encode_revised(&contexts.map(Context::from)), rest].concat());
     }
     Ok(true)
 }
@@ -66,8 +66,8 @@ struct EarlierPartition {
 
 /// Decodes the inventory in a backup of any release. A backup is never rewritten.
 pub(crate) fn inventory(bytes: &[u8]) -> Result<Inventory, DecodeError> {
-    if codec::is_v7(bytes) {
-        return codec::decode_v7(bytes, MESSAGE_BYTES_MAX);
+    if codec::is_revised(bytes) {
+        return codec::decode_revised(bytes, MESSAGE_BYTES_MAX);
     }
     let EarlierInventory { as_of_ms, store, fences, partitions } = codec::decode(bytes, MESSAGE_BYTES_MAX)?;
     let convert = |earlier: EarlierPartition| PartitionInventory {

@@ -105,7 +105,7 @@ pub(crate) fn control_state(store: &dyn Storage) -> Result<Option<ControlState>,
 /// Returns the stored state in its latest form, and the cluster version with which it was stored.
 fn read(store: &dyn Storage) -> Result<Option<(ControlState, u16)>, StoreError> {
     let Some(bytes) = store.get(Space::Meta, STATE_KEY)? else { return Ok(None) };
-    if codec::is_v7(&bytes) {
+    if codec::is_revised(&bytes) {
         return Ok(ControlState::load(store)?.map(|state| (state, OLDEST_VERSION)));
     }
     let EarlierState { record, promised, accepted, may_vote, is_retired } = decode(&bytes, "the cluster record")?;

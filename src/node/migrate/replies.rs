@@ -37,7 +37,7 @@ pub(crate) fn decode_serial(value: &[u8]) -> Option<(StoredReply, Option<Context
 /// Returns true if the fingerprint of the reply `value` hashes an earlier encoding of its operation. No retry could match it, and
 /// a client that is told that its ID belongs to another write would apply its own write twice.
 pub(crate) fn has_earlier_fingerprint(value: &[u8]) -> bool {
-    !codec::is_v7(value)
+    !codec::is_revised(value)
 }
 
 /// Returns the row in which a cluster of version 7 has stored the reply to `request`.
@@ -148,7 +148,7 @@ impl OldReply {
 /// write had such a reply.
 fn group_reply_in(values: &[Bytes], context: &[u8]) -> Option<GroupReply> {
     let ([encoded], b"\xfftwx\x07") = (values, context) else { return None };
-    codec::decode_v7(encoded, codec::MESSAGE_BYTES_MAX).ok()
+    codec::decode_revised(encoded, codec::MESSAGE_BYTES_MAX).ok()
 }
 
 impl OldError {

@@ -39,8 +39,10 @@ struct User {
 
 pub(super) fn convert(store: &dyn Storage, has_data: bool, batch: &mut Batch) -> Result<(), StoreError> {
     match store.get(Space::Meta, KEY)? {
-        Some(bytes) if codec::is_v7(&bytes) => {}
-        Some(bytes) => batch.put(Space::Meta, KEY, codec::encode_v7(&decode::<State>(&bytes, "the table of users")?)),
+        Some(bytes) if codec::is_revised(&bytes) => {}
+        Some(bytes) => {
+            batch.put(Space::Meta, KEY, codec::encode_revised(&decode::<State>(&bytes, "the table of users")?))
+        }
         // Only the first release stored data without a table, and it had no users.
         None if has_data => batch.append(&mut UsersState { is_complete: true, ..UsersState::default() }.batch()),
         None => {}

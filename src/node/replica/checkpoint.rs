@@ -76,13 +76,13 @@ impl Replica {
                 dropped: state.dropped,
                 unsure: state.unsure,
             };
-            overlay.put(Space::Meta, checkpoint_key(partition), codec::encode_v7(&checkpoint));
+            overlay.put(Space::Meta, checkpoint_key(partition), codec::encode_revised(&checkpoint));
         }
     }
 }
 
 fn decode_checkpoint(bytes: &[u8]) -> Result<Checkpoint, StoreError> {
-    codec::decode_v7(bytes, STORED_BYTES_MAX).map_err(|error| undecodable("a checkpoint", &error))
+    codec::decode_revised(bytes, STORED_BYTES_MAX).map_err(|error| undecodable("a checkpoint", &error))
 }
 
 /// Copies a partition's checkpoint, if it has one, into `state`. `incarnation` is the replica's current incarnation.

@@ -58,7 +58,7 @@ pub(crate) fn claim(
         let seen = state::inspect_quickly(store, partition)?.seen;
         let applied = seen.greatest(incarnation);
         last_counters.push(applied.max(checkpointed(store, partition, incarnation)?.spent));
-        contexts.extend((applied > 0).then(|| (partition, codec::encode_v7(&seen))));
+        contexts.extend((applied > 0).then(|| (partition, codec::encode_revised(&seen))));
     }
     Ok(Some(DotClaim { epoch: view.epoch(), incarnation, last_counters, contexts }))
 }
@@ -90,7 +90,7 @@ pub(crate) fn confirms(store: &dyn Storage, view: &View, claim: &DotClaim) -> Re
         }
     }
     for (partition, theirs) in &claim.contexts {
-        let Ok(theirs) = codec::decode_v7(theirs, STORED_BYTES_MAX) else { return Ok(false) };
+        let Ok(theirs) = codec::decode_revised(theirs, STORED_BYTES_MAX) else { return Ok(false) };
         if lacks_stable_write(store, *partition, &theirs)? {
             return Ok(false);
         }

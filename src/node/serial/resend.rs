@@ -69,7 +69,7 @@ impl Command {
 
 /// Encodes the reply that a first attempt carries. `unchecked` is the leader's causal context, if that may lack plain writes.
 pub(super) fn encode_reply(reply: &StoredReply, unchecked: Option<&Context>) -> Bytes {
-    codec::encode_v7(&(reply, unchecked))
+    codec::encode_revised(&(reply, unchecked))
 }
 
 /// Decodes a carried reply, unless its leader may have missed a plain write to `key`. That leader would have replaced its
@@ -81,7 +81,7 @@ pub(super) fn decode_reply(
     value: &[u8],
 ) -> Result<Option<StoredReply>, StoreError> {
     let decoded =
-        if codec::is_v7(value) { StoredReply::decode_with(value) } else { migrate::replies::decode_serial(value) };
+        if codec::is_revised(value) { StoredReply::decode_with(value) } else { migrate::replies::decode_serial(value) };
     let Some((reply, unchecked)) = decoded else { return Ok(None) };
     let Some(seen) = unchecked else { return Ok(Some(reply)) };
     let news: Vec<Interval> =

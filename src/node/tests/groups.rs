@@ -186,7 +186,8 @@ fn a_serial_entry_is_delivered_although_a_restored_cursor_has_passed_its_positio
     let now = cluster.now;
     cluster.with_replica(0, |replica, overlay| {
         let written = replica.build_and_apply(overlay, now, &Key::new("k"), None, false, Hlc(0), |mint| {
-            let put = Some(Put::Field { stamp: mint.stamp, life: Generation(0), payload: codec::encode_v7(&group) });
+            let put =
+                Some(Put::Field { stamp: mint.stamp, life: Generation(0), payload: codec::encode_revised(&group) });
             let effects = vec![Effect { path: Section::GROUPS.path(b"g"), removes: Vec::new(), put }];
             vec![Mutation { dot: mint.dot(), effects }]
         });

@@ -1,4 +1,4 @@
-//! The admin requests that concern backups. They need protocol version 6, and never carry credentials.
+//! The admin requests that concern backups. They never carry credentials.
 //!
 //! Like all messages, they are encoded by position: a later release may only append variants.
 
@@ -36,7 +36,7 @@ pub(crate) enum BackupStep {
     Poll,
     /// Ends the member's part. If the backup is complete, `began_ms` is its start in Unix milliseconds.
     End { began_ms: Option<u64> },
-    /// Like `Begin`, and fails unless the member's keys have the ID `key_id`. This needs cluster version 9.
+    /// Like `Begin`, and fails unless the member's keys have the ID `key_id`.
     BeginEncrypted { member: String, origin: u64, epoch: u64, key_id: String },
 }
 

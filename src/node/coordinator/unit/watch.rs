@@ -22,12 +22,12 @@ const CONTEXT_BYTES_MAX: usize = 16 << 20;
 pub(crate) fn baseline(replies: &[Reply], copies: usize) -> Bytes {
     let context = |reply: &Reply| if let Reply::Value(Some(encoded)) = reply { Some(decode(encoded)) } else { None };
     let contexts: Vec<Context> = replies.iter().filter_map(context).collect();
-    codec::encode_v7(&Context::common_to(copies.min(replies.len()), contexts.iter()))
+    codec::encode_revised(&Context::common_to(copies.min(replies.len()), contexts.iter()))
 }
 
 /// A damaged context counts as empty, which can only abort a transaction.
 fn decode(encoded: &[u8]) -> Context {
-    codec::decode_v7(encoded, CONTEXT_BYTES_MAX).unwrap_or_default()
+    codec::decode_revised(encoded, CONTEXT_BYTES_MAX).unwrap_or_default()
 }
 
 /// Answers `Action::Context`.
@@ -35,7 +35,7 @@ pub(in crate::node::coordinator) fn context(
     cx: &mut RequestContext,
     partition: Partition,
 ) -> Result<Reply, StoreError> {
-    Ok(Reply::Value(Some(codec::encode_v7(&cx.replica.state(cx.overlay, partition)?.seen))))
+    Ok(Reply::Value(Some(codec::encode_revised(&cx.replica.state(cx.overlay, partition)?.seen))))
 }
 
 /// Answers `Action::Changed`. The answer is also true if the log cannot tell.
@@ -67,7 +67,7 @@ mod tests {
         let replies = [9, 3, 5].map(|counter| {
             let mut context = Context::default();
             context.insert_upto(Incarnation(7), counter);
-            Reply::Value(Some(codec::encode_v7(&context)))
+            Reply::Value(Some(codec::encode_revised(&context)))
         });
         assert_eq!([1, 2, 3, 4].map(|copies| decode(&baseline(&replies, copies)).upto(Incarnation(7))), [9, 5, 3, 3]);
     }

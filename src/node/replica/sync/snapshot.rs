@@ -78,11 +78,11 @@ impl Head {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        codec::encode_v7(self)
+        codec::encode_revised(self)
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        codec::decode_v7(bytes, STORED_BYTES_MAX).ok()
+        codec::decode_revised(bytes, STORED_BYTES_MAX).ok()
     }
 }
 

@@ -68,7 +68,7 @@ impl Task {
                     let Pending { consumer, delivered_ms, deliveries, .. } =
                         pending[pending.len() - self.ids.len() - 1].clone();
                     let row = PendingRow { consumer, delivered_ms, deliveries, entry: live_dot(page, id) };
-                    self.change(page, path, Some(codec::encode_v7(&row)));
+                    self.change(page, path, Some(codec::encode_revised(&row)));
                     true
                 }
                 _ => {
@@ -146,7 +146,11 @@ impl Task {
             });
             let deliveries = claim.retry_count.unwrap_or(deliveries.saturating_add(u64::from(!claim.just_id)));
             let (consumer, delivered_ms) = (claim.consumer.clone(), delivered_ms.unwrap_or(wall_ms));
-            self.change(page, path, Some(codec::encode_v7(&PendingRow { consumer, delivered_ms, deliveries, entry })));
+            self.change(
+                page,
+                path,
+                Some(codec::encode_revised(&PendingRow { consumer, delivered_ms, deliveries, entry })),
+            );
         } else if !is_reread {
             self.change(page, path, None);
             self.handout.deleted.push(id);

@@ -137,7 +137,7 @@ impl Task {
                     deliveries: 1,
                     entry: Some(dot),
                 };
-                self.change(page, self.pending_path(id), Some(codec::encode_v7(&row)));
+                self.change(page, self.pending_path(id), Some(codec::encode_revised(&row)));
                 // An earlier delivery may have left a value, which this one must replace.
                 self.ids.extend((id <= group.highest).then_some(id));
             }

@@ -67,7 +67,11 @@ impl Group {
     }
 
     fn encode(&self) -> Bytes {
-        if self.expired.is_empty() { codec::encode_v7(self) } else { codec::encode_v7(&(self, &self.expired)) }
+        if self.expired.is_empty() {
+            codec::encode_revised(self)
+        } else {
+            codec::encode_revised(&(self, &self.expired))
+        }
     }
 
     /// Makes the entries new again whose expiry a concurrent `EXPIRE` or `PERSIST` has replaced. That is a new placement,
@@ -165,7 +169,7 @@ pub(crate) struct ConsumerRow {
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
-    codec::decode_v7(value, MESSAGE_BYTES_MAX).ok()
+    codec::decode_revised(value, MESSAGE_BYTES_MAX).ok()
 }
 
 /// Returns the effects that take the serial positions after `position` out of the cursors in `object`.
@@ -270,7 +274,7 @@ mod tests {
         let extended = Group { expired, ..group(1, &[1, 3]) };
         assert_eq!(hex::encode(extended.encode()), "07010109010109030002030405010607080105090103");
         assert_eq!(Group::decode(&extended.encode()), Some(extended));
-        assert_eq!(hex::encode(codec::encode_v7(&pending)), "0701630203010904");
-        assert_eq!(hex::encode(codec::encode_v7(&ConsumerRow { seen_ms: 2, active_ms: Some(3) })), "07020103");
+        assert_eq!(hex::encode(codec::encode_revised(&pending)), "0701630203010904");
+        assert_eq!(hex::encode(codec::encode_revised(&ConsumerRow { seen_ms: 2, active_ms: Some(3) })), "07020103");
     }
 }

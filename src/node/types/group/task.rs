@@ -159,7 +159,7 @@ impl Task {
         let stored: Option<ConsumerRow> = page.get(&path);
         let row = ConsumerRow { seen_ms: page.wall_ms, active_ms: is_active.then_some(page.wall_ms) };
         if stored.as_ref().is_none_or(|stored| is_active && *stored != row) {
-            self.change(page, path, Some(codec::encode_v7(&row)));
+            self.change(page, path, Some(codec::encode_revised(&row)));
         }
         stored.is_none()
     }
@@ -242,7 +242,7 @@ impl Task {
             Action::Import { consumers: imported, .. } => {
                 for consumer in imported {
                     let row = ConsumerRow { seen_ms: consumer.seen_ms, active_ms: consumer.active_ms };
-                    self.change(page, consumers.path(&consumer.name), Some(codec::encode_v7(&row)));
+                    self.change(page, consumers.path(&consumer.name), Some(codec::encode_revised(&row)));
                 }
                 Next::Read(rest.unwrap_or(Wanted::Ids))
             }
