@@ -21,7 +21,7 @@
 //!
 //! # Layers
 //!
-//! This crate also contains the server and the command line. Their modules are hidden from this documentation and are
+//! This crate also contains the server and the command line. Their modules are private, and are
 //! described in `docs/design/architecture.md`.
 //!
 //! A layer imports only layers to its left. `tests/architecture.rs` enforces this order:
@@ -56,43 +56,38 @@
 
 // The engine. `make test-engine` compiles only these layers.
 pub mod data;
-#[doc(hidden)]
-pub mod node;
+mod node;
 pub mod ring;
-#[doc(hidden)]
-pub mod storage;
+mod storage;
 pub mod wire;
 
 #[cfg(not(all(test, feature = "engine-tests")))]
-#[doc(hidden)]
 pub mod admin;
 #[cfg(not(all(test, feature = "engine-tests")))]
-#[doc(hidden)]
-pub mod api;
+mod api;
 #[cfg(not(all(test, feature = "engine-tests")))]
-#[doc(hidden)]
-pub mod cli;
+mod cli;
 #[cfg(not(all(test, feature = "engine-tests")))]
 pub mod client;
 #[cfg(not(all(test, feature = "engine-tests")))]
 mod config;
 #[cfg(not(all(test, feature = "engine-tests")))]
-#[doc(hidden)]
-pub mod devcluster;
+mod devcluster;
 #[cfg(not(all(test, feature = "engine-tests")))]
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
 #[cfg(not(all(test, feature = "engine-tests")))]
+mod host;
+#[cfg(not(all(test, feature = "engine-tests")))]
 #[doc(hidden)]
-pub mod host;
+pub mod internal;
 #[cfg(not(all(test, feature = "engine-tests")))]
 pub mod net;
 #[cfg(not(all(test, feature = "engine-tests")))]
 mod records;
 #[cfg(not(all(test, feature = "engine-tests")))]
-#[doc(hidden)]
-pub mod sim;
+mod sim;
 #[cfg(not(all(test, feature = "engine-tests")))]
 mod transfer;
 

@@ -19,5 +19,5 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 static ALLOCATOR_SETTINGS: &[u8; 31] = b"thp:never,oversize_threshold:0\0";
 
 fn main() -> ExitCode {
-    tidewater::cli::main()
+    tidewater::internal::cli::main()
 }

@@ -8,10 +8,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
-use tidewater::admin::ClusterStatus;
-use tidewater::cli::{config, connect};
-use tidewater::devcluster::process::ReadyFile;
-use tidewater::devcluster::{ClusterSpec, LocalCluster, LocalNode, Resizer};
+use tidewater::internal::admin::ClusterStatus;
+use tidewater::internal::cli::{config, connect};
+use tidewater::internal::devcluster::process::ReadyFile;
+use tidewater::internal::devcluster::{ClusterSpec, LocalCluster, LocalNode, Resizer};
 use tidewater::wire::status::ScrubStatus;
 use tidewater::{Client, ClientOptions};
 use tokio::time::sleep;

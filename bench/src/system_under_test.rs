@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tidewater::admin::ClusterStatus;
+use tidewater::internal::admin::ClusterStatus;
 use tidewater::{Client, ClientOptions};
 use tokio::time::timeout;
 
@@ -70,7 +70,8 @@ pub(crate) async fn open(all: &Options) -> Outcome<SystemUnderTest> {
             let seeds = if target.protocol == Protocol::Native { target.nodes.clone() } else { args.quic.clone() };
             match &args.tls_dir {
                 Some(dir) if !seeds.is_empty() => {
-                    let identity = tidewater::cli::connect::identity(dir).map_err(|error| error.to_string())?;
+                    let identity =
+                        tidewater::internal::cli::connect::identity(dir).map_err(|error| error.to_string())?;
                     Some(ClientOptions::new(seeds, identity))
                 }
                 _ => None,

@@ -11,8 +11,6 @@ use super::args::{ImportArgs, ImportFormat};
 use super::{CliError, EXIT_FAILED, connect, emit, render};
 use crate::data::id::{Namespace, hash64};
 use crate::net::entropy;
-#[doc(hidden)]
-pub use crate::transfer::import::sources;
 use crate::transfer::import::sources::{JOURNAL_NAME, Reading, Source, files, is_stdin};
 use crate::transfer::import::{self, ImportOptions, ImportReport};
 use crate::transfer::journal::{EarlierRuns, Ending, Journal};

@@ -49,8 +49,7 @@ mod options;
 mod pool;
 mod proof;
 mod quic;
-#[doc(hidden)]
-pub mod routing;
+pub(crate) mod routing;
 mod sorted_sets;
 mod terms;
 #[cfg(test)]

@@ -19,15 +19,14 @@
 #![warn(missing_docs)]
 
 pub(crate) mod acl;
-#[doc(hidden)]
-pub mod attempt;
+pub(crate) mod attempt;
 pub(crate) mod bundle;
 pub(crate) mod choices;
-pub mod clock;
+pub(crate) mod clock;
 mod closing;
 pub(crate) mod collect;
 pub mod consistency;
-pub mod context;
+pub(crate) mod context;
 pub mod decimal;
 pub(crate) mod failure;
 pub(crate) mod flush;
@@ -36,19 +35,17 @@ pub mod hyperloglog;
 pub mod id;
 pub(crate) mod lifetime;
 pub mod list;
-#[doc(hidden)]
-pub mod mutation;
+pub(crate) mod mutation;
 mod namespace;
 pub(crate) mod notification;
-#[doc(hidden)]
-pub mod object;
+pub(crate) mod object;
 pub mod op;
 pub(crate) mod operation;
-pub mod path;
+pub(crate) mod path;
 mod proofs;
 pub(crate) mod provenance;
 pub(crate) mod rerun;
-pub mod row;
+pub(crate) mod row;
 pub(crate) mod scan_rounds;
 pub(crate) mod section;
 pub(crate) mod shared_bytes;

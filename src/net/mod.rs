@@ -23,26 +23,18 @@
 
 pub(crate) mod admin;
 pub(crate) mod closed_ports;
-#[doc(hidden)]
-pub mod endpoint;
-#[doc(hidden)]
-pub mod entropy;
-#[doc(hidden)]
-pub mod fault;
-#[doc(hidden)]
-pub mod fingerprint;
+pub(crate) mod endpoint;
+pub(crate) mod entropy;
+pub(crate) mod fault;
+pub(crate) mod fingerprint;
 mod handshake_limit;
 pub(crate) mod http_post;
-#[doc(hidden)]
-pub mod link;
-#[doc(hidden)]
-pub mod options;
+pub(crate) mod link;
+pub(crate) mod options;
 pub(crate) mod resolve;
-#[doc(hidden)]
 pub(crate) mod secret;
-pub mod socket;
-#[doc(hidden)]
-pub mod stats;
+pub(crate) mod socket;
+pub(crate) mod stats;
 pub(crate) mod task;
 pub mod tls;
 mod udp;

@@ -26,8 +26,8 @@ pub(crate) mod policy;
 pub(crate) mod record;
 pub(crate) mod recovery;
 pub mod slot;
-pub mod table;
-pub mod view;
+pub(crate) mod table;
+pub(crate) mod view;
 
 mod assign;
 mod fair;

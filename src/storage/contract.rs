@@ -217,7 +217,6 @@ pub trait Storage {
 
     /// Works like [`Storage::scan`], but in descending order. The default buffers the whole range, so a store that serves
     /// requests should override it.
-    #[doc(hidden)]
     fn scan_back(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
         let mut entries = Vec::new();
         self.scan(space, from, to, &mut |key, value| {
@@ -229,31 +228,26 @@ pub trait Storage {
     }
 
     /// Works like [`Storage::scan`], but adds nothing to the engine's cache.
-    #[doc(hidden)]
     fn scan_once(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
         self.scan(space, from, to, visit)
     }
 
     /// Returns false if reading `extent` would probably need the disk. This call never waits for the disk.
-    #[doc(hidden)]
     fn is_cached(&self, _extent: &Extent) -> bool {
         true
     }
 
     /// Scans a range as far as the engine's cache has its entries. Returns false if it has stopped at one that is missing.
-    #[doc(hidden)]
     fn scan_cached(&self, range: &Extent, visit: Visitor) -> Result<bool, StoreError> {
         range.scan(self, visit).map(|()| true)
     }
 
     /// Announces a series of reads, so that a rehearsal finds all their missing entries at once. Only a rehearsal uses `extents`.
-    #[doc(hidden)]
     fn expect(&self, _extents: &mut dyn Iterator<Item = Extent>) -> Result<(), StoreError> {
         Ok(())
     }
 
     /// Loads `extent` into the engine's cache, without making other threads wait.
-    #[doc(hidden)]
     fn prefetch(&self, _extent: &Extent) {}
 
     /// Applies a batch atomically. With `sync`, it and all earlier batches are durable on return. Without, it survives
@@ -284,13 +278,11 @@ pub trait Storage {
 
     /// Returns a read-only store with exactly the batches committed before this call, or `None` if the engine has no
     /// snapshots. The engine keeps overwritten data until the snapshot is dropped.
-    #[doc(hidden)]
     fn snapshot(&self) -> Option<SharedStorage> {
         None
     }
 
     /// Returns a new, empty area in which to prepare tables for [`Storage::ingest`].
-    #[doc(hidden)]
     fn staging(&self) -> Box<dyn Staging> {
         Box::new(MemoryStaging::default())
     }
@@ -299,7 +291,6 @@ pub trait Storage {
     ///
     /// Unlike a commit, this is not atomic, and a power cut may keep the tables although it loses earlier unsynced
     /// batches. The caller must not use their key ranges meanwhile.
-    #[doc(hidden)]
     fn ingest(&self, tables: Tables) -> Result<(), StoreError> {
         self.commit(&tables.batch, false)
     }
@@ -348,7 +339,6 @@ pub trait Storage {
     }
 
     /// Returns the engine's write stalls and compaction backlog, if it has such things. It may wait for a lock.
-    #[doc(hidden)]
     fn engine_stats(&self) -> Option<super::EngineStats> {
         None
     }

@@ -44,15 +44,12 @@ mod torn_log;
 pub mod wipe;
 
 pub(crate) use bulk::Pairs;
-#[doc(hidden)]
 pub use bulk::{Staging, Tables};
-#[doc(hidden)]
 pub use caching::Extent;
 pub(crate) use caching::{Reuse, Rounds, SinglePass};
 pub(crate) use contract::Visitor;
 pub use contract::{Batch, MAX_BATCH_BYTES, Op, SharedStorage, Space, Storage, StoreError, prefix_end};
 pub(crate) use damage::{DamageMarker, DamageSite, survives_restart};
-#[doc(hidden)]
 pub use engine_stats::EngineStats;
 pub use fail_stop::FailStop;
 pub use folder::{DataFolder, FolderError, Start};

@@ -4,32 +4,26 @@
 //! Messages are encoded by position, so their fields and variants must not change. See `docs/compatibility.md`.
 
 pub(crate) mod admin;
-#[doc(hidden)]
 pub(crate) mod backup;
 pub(crate) mod carried_reply;
-pub mod client;
-#[doc(hidden)]
-pub mod codec;
+pub(crate) mod client;
+pub(crate) mod codec;
 pub(crate) mod control;
-#[doc(hidden)]
-pub mod counters;
+pub(crate) mod counters;
 pub mod fault;
 pub(crate) mod feed;
 pub(crate) mod feed_cursor;
-#[doc(hidden)]
 pub(crate) mod flush;
 pub(crate) mod forward;
 pub(crate) mod forwarding;
-pub mod frame;
+pub(crate) mod frame;
 pub(crate) mod increments;
 pub(crate) mod indexed;
 pub(crate) mod interest;
 pub(crate) mod joined;
 pub(crate) mod levels;
-#[doc(hidden)]
-pub mod message;
-#[doc(hidden)]
-pub mod packed_log;
+pub(crate) mod message;
+pub(crate) mod packed_log;
 pub(crate) mod page_reply;
 mod payload;
 pub(crate) mod peer_frame;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidewater::ClientError;
-use tidewater::api::resp::commands::{self, ADMIN, Command, READ, WRITE};
 use tidewater::data::decimal::Decimal;
 use tidewater::data::id::Partition;
 use tidewater::data::op::{Condition, DeadlineCondition, Op, RequestError, SetExpiry};
+use tidewater::internal::api::resp::commands::{self, ADMIN, Command, READ, WRITE};
 use tidewater::wire::fault::FaultOrder;
 
 use crate::common::{Cluster, Resp, WAIT_MAX, run_test, until};

@@ -12,7 +12,7 @@ use tidewater::Client;
 use tidewater::client::{TermsError, WithProof};
 use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::list::End;
-use tidewater::devcluster::process::Signal;
+use tidewater::internal::devcluster::process::Signal;
 
 use crate::cluster::bad_input::SmallDisk;
 use crate::common::{

@@ -12,12 +12,12 @@ use tidewater::ClientError;
 use tidewater::admin::certificates::{self, CertSubject, create_authority, issue_certificate};
 use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::op::{Outcome, RequestError};
-use tidewater::net::endpoint::Endpoint;
-use tidewater::net::link::{Link, LinkEnd, Sink};
-use tidewater::net::options::NetOptions;
+use tidewater::internal::net::endpoint::Endpoint;
+use tidewater::internal::net::link::{Link, LinkEnd, Sink};
+use tidewater::internal::net::options::NetOptions;
+use tidewater::internal::storage::folder::FORMAT;
+use tidewater::internal::wire::frame::Class;
 use tidewater::net::tls::{Identity, Role};
-use tidewater::storage::folder::FORMAT;
-use tidewater::wire::frame::Class;
 use tokio::task::JoinSet;
 
 use crate::common::{
@@ -204,7 +204,7 @@ fn invalid_peer_frame_is_dropped_and_counted() {
         let pid = cluster.pid(1);
         let folder = cluster.node(3).config.parent().expect("a folder").to_owned();
         let file = |name: &str| folder.join(name);
-        let wall_ms = tidewater::net::entropy::wall_ms();
+        let wall_ms = tidewater::internal::net::entropy::wall_ms();
         let n3 = Identity::load(&file("ca.crt"), &file("n3.crt"), &file("n3.key"), wall_ms).expect("n3's own");
         // A node that names no layout gets a client link, as one does that is about to join.
         let endpoint = Endpoint::client(n3.with_layout(layout.hash()), NetOptions::default()).expect("a socket");
@@ -217,7 +217,7 @@ fn invalid_peer_frame_is_dropped_and_counted() {
         until("the frames are counted", WAIT_MAX, async || cluster.metric(1, "frames_refused_total").await == 32).await;
         cluster.until_logged(1, "cannot decode a peer's frame").await;
         assert_serving(&mut cluster, 1, pid).await;
-        link.close(tidewater::net::link::CloseCode::Done, "done");
+        link.close(tidewater::internal::net::link::CloseCode::Done, "done");
         cluster.restart(3).await;
         let client = cluster.client().await;
         cluster.until_in_sync(&client).await;
@@ -291,7 +291,7 @@ fn a_foreign_certificate_is_refused_with_its_reason() {
 
         // Nor does a node whose own certificate has been revoked.
         let file = |name: &str| config.with_file_name(name);
-        let wall_ms = tidewater::net::entropy::wall_ms();
+        let wall_ms = tidewater::internal::net::entropy::wall_ms();
         let own = Identity::load(&file("ca.crt"), &file("n1.crt"), &file("n1.key"), wall_ms).expect("good");
         let refused = node(&config, &["--set", &format!("tls.refused={}", own.fingerprint())]).await.expect(1);
         told(&refused.err, &["the certificate of node n1", "tls.refused"]);
@@ -357,7 +357,8 @@ fn unusable_data_directory_is_rejected_unchanged() {
 
 /// Lists a directory's files with their sizes, except the lock file, which records its last holder.
 fn listing(folder: &Path) -> Vec<(PathBuf, u64)> {
-    let files = tidewater::cli::import::sources::walk(folder.to_owned()).map(|file| file.expect("readable"));
+    let files =
+        tidewater::internal::transfer::import::sources::walk(folder.to_owned()).map(|file| file.expect("readable"));
     let named = |file: PathBuf| (file.metadata().expect("there").len(), file);
     let mut files: Vec<_> = files.map(named).map(|(length, file)| (file, length)).collect();
     files.retain(|(file, _)| file.file_name().is_none_or(|name| name != "lock"));

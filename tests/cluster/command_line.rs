@@ -1,6 +1,6 @@
 //! The flags of `tidewater dev`, and the cases of `docs/command-line.md` that its examples do not show.
 
-use tidewater::devcluster::process::{ReadyFile, Signal};
+use tidewater::internal::devcluster::process::{ReadyFile, Signal};
 
 use crate::common::{Cluster, Dev, Resp, WAIT_MAX, command, free_ports, output_of, until};
 

@@ -8,8 +8,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidewater::devcluster::process::Signal;
-use tidewater::devcluster::{ClusterSpec, LocalCluster, LocalNode};
+use tidewater::internal::devcluster::process::Signal;
+use tidewater::internal::devcluster::{ClusterSpec, LocalCluster, LocalNode};
 
 use crate::common::{
     Cluster, Dev, LATEST_VERSION, Output, PROGRAM, Resp, WAIT_MAX, command, free_ports, http_get, output_of, run_test,
@@ -121,7 +121,7 @@ fn generated_configs_parse_and_share_one_layout() {
     let cluster = LocalCluster::open(&folder.path().join("data"), &spec, PathBuf::from(PROGRAM)).expect("made");
     let parse = |node: &LocalNode| {
         let text = std::fs::read_to_string(&node.config).expect("generated");
-        let loaded = tidewater::cli::config::parse("node.toml", &text, folder.path(), &[], &[]);
+        let loaded = tidewater::internal::cli::config::parse("node.toml", &text, folder.path(), &[], &[]);
         loaded.unwrap_or_else(|error| panic!("{error}")).config
     };
     let configs: Vec<_> = cluster.nodes().iter().map(parse).collect();

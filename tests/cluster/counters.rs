@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidewater::Client;
 use tidewater::data::id::Incarnation;
-use tidewater::data::row::Row;
+use tidewater::internal::data::row::Row;
 
 use crate::cluster::recovery::founded_cluster;
 use crate::common::{Cluster, WAIT_MAX, run_test};

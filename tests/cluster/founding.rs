@@ -82,7 +82,7 @@ fn a_majority_serves_the_latest_version_and_its_sessions_outlast_the_arrival_of_
         let token = resp.flat("TW.WITH SESSION new -- SET second 2").await.pop().expect("a token");
 
         // The late member's first start has failed before it opened its store.
-        drop(tidewater::storage::DataFolder::open(&cluster.node(1).store, "n1", "dev", "").expect("created"));
+        drop(tidewater::internal::storage::DataFolder::open(&cluster.node(1).store, "n1", "dev", "").expect("created"));
         cluster.restart(1).await;
         until_all_have_met(&cluster, 3).await;
         cluster.operate("status --wait in-sync --timeout 60s").await.expect(0);

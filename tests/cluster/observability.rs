@@ -194,7 +194,7 @@ fn metrics_cover_commands_peers_and_hot_keys_and_every_name_that_the_monitoring_
         // Only nodes with a backup target export the backup metrics.
         let is_backup = |name: &str| {
             name.starts_with("tidewater_backup_")
-                && tidewater::wire::counters::meaning(&name["tidewater_".len()..]).is_some()
+                && tidewater::internal::wire::counters::meaning(&name["tidewater_".len()..]).is_some()
         };
         let dashboard = include_str!("../../deploy/monitoring/grafana-dashboard.json");
         assert!(serde_json::from_str::<Value>(dashboard).unwrap()["panels"].is_array());

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
-use tidewater::cli::connect;
+use tidewater::internal::cli::connect;
 use tidewater::{Client, ClientOptions};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixDatagram};
@@ -288,7 +288,7 @@ fn the_unit_and_the_image_use_reload_restart_watchdog_and_probe() {
     let value = |name: &str| unit.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
     assert_eq!(value("Type"), Some("notify"));
     assert_eq!(value("Restart"), Some("always"));
-    assert_eq!(value("RestartPreventExitStatus"), Some(tidewater::cli::EXIT_USAGE.to_string().as_str()));
+    assert_eq!(value("RestartPreventExitStatus"), Some(tidewater::internal::cli::EXIT_USAGE.to_string().as_str()));
     assert_eq!(value("ExecReload"), Some("/bin/kill -HUP $MAINPID"));
     assert!(value("WatchdogSec").unwrap().parse::<u32>().unwrap() > 30, "the node reports a hung disk after 30 s");
     let check = include_str!("../../deploy/Dockerfile").lines().find(|line| line.starts_with("HEALTHCHECK"));

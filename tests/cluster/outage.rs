@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use tidewater::Client;
-use tidewater::admin::ClusterStatus;
 use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::op::{Outcome, RequestError};
+use tidewater::internal::admin::ClusterStatus;
 
 use crate::common::{Cluster, Load, WAIT_MAX, Workers, Workload, run_test, until_some};
 

@@ -48,7 +48,7 @@ fn files_and_records_round_trip() {
         assert_eq!(asked(&cluster, "get backup/notes.txt").await, (0, "hello".to_owned()));
         assert_eq!(asked(&cluster, "get backup/photos/empty").await, (0, String::new()));
         let found = cluster.run("get backup/photos/2024/a.jpg --output json").await.expect(0).json();
-        assert!(tidewater::cli::render::bytes_of_json(&found["value"]).expect("bytes") == picture);
+        assert!(tidewater::internal::cli::render::bytes_of_json(&found["value"]).expect("bytes") == picture);
 
         for round in 0..2 {
             let typed = cluster.run("import typed.ndjson --output json --quiet").await.expect(0).json();

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
-use tidewater::devcluster::process::Signal;
-use tidewater::devcluster::{LocalCluster, LocalNode, Resizer};
+use tidewater::internal::devcluster::process::Signal;
+use tidewater::internal::devcluster::{LocalCluster, LocalNode, Resizer};
 
 use super::until;
 

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use tempfile::NamedTempFile;
-use tidewater::devcluster::process::{ProcessId, ReadyFile, Signal};
+use tidewater::internal::devcluster::process::{ProcessId, ReadyFile, Signal};
 use tokio::process::Child;
 use tokio::sync::RwLockReadGuard;
 

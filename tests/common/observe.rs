@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use tidewater::Client;
-use tidewater::admin::ClusterStatus;
+use tidewater::internal::admin::ClusterStatus;
 
 use super::{Cluster, http_get, until};
 

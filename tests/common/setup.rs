@@ -5,7 +5,7 @@ use std::net::{TcpListener, UdpSocket};
 use std::path::Path;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-use tidewater::devcluster::{ClusterSpec, LocalCluster, LocalNode};
+use tidewater::internal::devcluster::{ClusterSpec, LocalCluster, LocalNode};
 use tokio::sync::{RwLock, RwLockReadGuard};
 
 use super::{Cli, Cluster, PROGRAM, WAIT_MAX, until_some};

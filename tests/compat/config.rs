@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use tidewater::cli::config::{parse, settings};
+use tidewater::internal::cli::config::{parse, settings};
 
 const EXAMPLE: &str = include_str!("../../deploy/node.toml");
 

@@ -6,30 +6,32 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tidewater::data::clock::{Hlc, Stamp};
-use tidewater::data::context::Context;
 use tidewater::data::decimal::Decimal;
 use tidewater::data::id::{Dot, Incarnation, Namespace, NodeId, OpId, Partition, StoreId};
-use tidewater::data::mutation::{Basis, Delta, Effect, Entry, Mutation};
 use tidewater::data::op::{Key, Outcome};
-use tidewater::data::path::{Component, Path};
-use tidewater::data::row::{AddTag, Deadline, Generation, Put, Register, ResetBaseline, Retried, Row, Sibling, Tally};
-use tidewater::node::replica::LogEntry;
-use tidewater::node::replica::recent_ops::Known;
+use tidewater::internal::data::clock::{Hlc, Stamp};
+use tidewater::internal::data::context::Context;
+use tidewater::internal::data::mutation::{Basis, Delta, Effect, Entry, Mutation};
+use tidewater::internal::data::path::{Component, Path};
+use tidewater::internal::data::row::{
+    AddTag, Deadline, Generation, Put, Register, ResetBaseline, Retried, Row, Sibling, Tally,
+};
+use tidewater::internal::node::replica::LogEntry;
+use tidewater::internal::node::replica::recent_ops::Known;
+use tidewater::internal::wire::message::Fence;
 use tidewater::ring::layout::{Layout, Member};
-use tidewater::wire::message::Fence;
 
 use tidewater::data::id::hash64;
-use tidewater::data::mutation::context_token;
-use tidewater::data::path::{key_prefix, row_key};
-use tidewater::node::clock_sync;
-use tidewater::node::fence::Fences;
-use tidewater::node::membership::{Membership, SwimOptions};
-use tidewater::node::replica::object_cache::Objects;
-use tidewater::node::replica::{Overlay, Replica, packed};
-use tidewater::storage::{Batch, MemoryStore, Space, Storage};
-use tidewater::wire::codec;
-use tidewater::wire::frame::FrameWriter;
+use tidewater::internal::data::mutation::context_token;
+use tidewater::internal::data::path::{key_prefix, row_key};
+use tidewater::internal::node::clock_sync;
+use tidewater::internal::node::fence::Fences;
+use tidewater::internal::node::membership::{Membership, SwimOptions};
+use tidewater::internal::node::replica::object_cache::Objects;
+use tidewater::internal::node::replica::{Overlay, Replica, packed};
+use tidewater::internal::storage::{Batch, MemoryStore, Space, Storage};
+use tidewater::internal::wire::codec;
+use tidewater::internal::wire::frame::FrameWriter;
 
 use crate::compat::release::{assert_matches, from_hex, read, to_hex};
 

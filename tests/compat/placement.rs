@@ -4,9 +4,9 @@
 use std::fmt::Write as _;
 
 use tidewater::data::id::{NodeId, Partition, hash64};
+use tidewater::internal::ring::table::Table;
 use tidewater::ring::layout::{Layout, Member};
 use tidewater::ring::slot;
-use tidewater::ring::table::Table;
 
 use crate::compat::release::assert_matches;
 

@@ -7,9 +7,9 @@
 //! lanes, and n1 was killed right after its last write. The backup of that format was taken just before n2 was killed.
 
 use tidewater::data::id::Partition;
-use tidewater::data::path::{Component, parse_row_key};
-use tidewater::node::replica::inspect;
-use tidewater::storage::{DataFolder, RocksOptions, RocksStore, Space, Storage};
+use tidewater::internal::data::path::{Component, parse_row_key};
+use tidewater::internal::node::replica::inspect;
+use tidewater::internal::storage::{DataFolder, RocksOptions, RocksStore, Space, Storage};
 
 use crate::compat::backup::EXPIRY_MS;
 use crate::compat::sample_cluster::{SampleCluster, copy_of, verify_backup};

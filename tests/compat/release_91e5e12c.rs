@@ -9,8 +9,8 @@
 
 use serde_json::{Value, json};
 use tidewater::data::id::Namespace;
-use tidewater::data::path::parse_row_key;
-use tidewater::storage::{DataFolder, RocksOptions, RocksStore, Space, Storage};
+use tidewater::internal::data::path::parse_row_key;
+use tidewater::internal::storage::{DataFolder, RocksOptions, RocksStore, Space, Storage};
 
 use crate::compat::backup::{EXPIRY_MS, check_contents};
 use crate::compat::sample_cluster::{SampleCluster, copy_of, verify_backup};

@@ -9,7 +9,7 @@
 //! `replies.txt` lists the writes with `TW.ID` and their first replies. No test retries them, because an operation ID expires
 //! after a day at most; the upgrade test covers such retries.
 
-use tidewater::storage::Space;
+use tidewater::internal::storage::Space;
 
 use crate::compat::release_542bf59b::{self, check_cursor};
 use crate::compat::sample_cluster::{SampleCluster, stored, verify_backup};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tempfile::TempDir;
 use tidewater::Client;
-use tidewater::storage::{DataFolder, RocksOptions, RocksStore, Space, Storage};
+use tidewater::internal::storage::{DataFolder, RocksOptions, RocksStore, Space, Storage};
 
 use crate::common::{Cli, Cluster, Output, PROGRAM, command, output_within, until_some};
 use crate::compat::checks::{until_migrated, until_scrubbed_clean};

@@ -17,7 +17,7 @@
 //! | `version-5` | 20b9660 | 2 | n3 was down during the last four writes. |
 //! | `provisional` | acb5bda8 | 3 | n1 and n2 serve under a provisional record, because n3 has never started. |
 
-use tidewater::storage::Space;
+use tidewater::internal::storage::Space;
 
 use crate::common::{PROGRAM, until, until_page};
 use crate::compat::backup::EXPIRY_MS;

@@ -4,19 +4,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidewater::data::clock::Hlc;
 use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::id::{Dot, Incarnation, Partition};
-use tidewater::data::mutation::{Delta, Mutation};
 use tidewater::data::op::{Busy, Key, Request};
-use tidewater::node::bare_lane::{BareLane, Frame};
-use tidewater::node::io::ShardOptions;
-use tidewater::node::replica::Overlay;
-use tidewater::node::shard::Shard;
+use tidewater::internal::data::clock::Hlc;
+use tidewater::internal::data::mutation::{Delta, Mutation};
+use tidewater::internal::node::bare_lane::{BareLane, Frame};
+use tidewater::internal::node::io::ShardOptions;
+use tidewater::internal::node::replica::Overlay;
+use tidewater::internal::node::shard::Shard;
+use tidewater::internal::ring::view::View;
+use tidewater::internal::storage::{MemoryStore, Storage};
+use tidewater::internal::wire::message::{Body, Kept, PeerMessage, Refusal, Role};
 use tidewater::ring::layout::Layout;
-use tidewater::ring::view::View;
-use tidewater::storage::{MemoryStore, Storage};
-use tidewater::wire::message::{Body, Kept, PeerMessage, Refusal, Role};
 
 use super::node::{self, START, layout, set};
 

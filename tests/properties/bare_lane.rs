@@ -1,12 +1,12 @@
 //! Three bare lanes that pass their frames to each other form a cluster.
 
-use tidewater::data::clock::Now;
 use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::id::{NodeId, Partition};
 use tidewater::data::op::{Key, Op, Reply, Request, ScanRequest};
-use tidewater::node::bare_lane::Output;
-use tidewater::node::io::ShardOptions;
-use tidewater::ring::view::View;
+use tidewater::internal::data::clock::Now;
+use tidewater::internal::node::bare_lane::Output;
+use tidewater::internal::node::io::ShardOptions;
+use tidewater::internal::ring::view::View;
 
 use super::node::{self, Node, START, layout, set};
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use tidewater::data::decimal::Decimal;
 use tidewater::data::id::{Dot, Incarnation, OpId};
-use tidewater::data::object::Object;
-use tidewater::data::path::Path;
-use tidewater::data::row::{Generation, Put, Row};
+use tidewater::internal::data::object::Object;
+use tidewater::internal::data::path::Path;
+use tidewater::internal::data::row::{Generation, Put, Row};
 
 const A: Incarnation = Incarnation(1);
 const B: Incarnation = Incarnation(2);

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use tidewater::data::clock::Now;
 use tidewater::data::id::OpId;
 use tidewater::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, RequestError, SetExpiry};
-use tidewater::node::io::ShardOptions;
-use tidewater::ring::view::View;
-use tidewater::sim::load::{self, SiblingsRead};
-use tidewater::sim::random::Random;
-use tidewater::storage::{Space, Storage};
+use tidewater::internal::data::clock::Now;
+use tidewater::internal::node::io::ShardOptions;
+use tidewater::internal::ring::view::View;
+use tidewater::internal::sim::load::{self, SiblingsRead};
+use tidewater::internal::sim::random::Random;
+use tidewater::internal::storage::{Space, Storage};
 
 use super::model::Model;
 use super::node::{self, START, layout};

@@ -12,4 +12,4 @@ mod model;
 mod node;
 mod placement;
 
-use tidewater::data;
+use tidewater::internal::data;

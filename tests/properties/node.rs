@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use tidewater::data::clock::Now;
 use tidewater::data::id::{Incarnation, NodeId};
 use tidewater::data::op::{Condition, Op, SetExpiry};
-use tidewater::node::bare_lane::BareLane;
-use tidewater::node::io::ShardOptions;
-use tidewater::node::replica::Overlay;
-use tidewater::node::shard::Shard;
+use tidewater::internal::data::clock::Now;
+use tidewater::internal::node::bare_lane::BareLane;
+use tidewater::internal::node::io::ShardOptions;
+use tidewater::internal::node::replica::Overlay;
+use tidewater::internal::node::shard::Shard;
+use tidewater::internal::ring::view::View;
+use tidewater::internal::storage::MemoryStore;
 use tidewater::ring::layout::{Layout, Member};
-use tidewater::ring::view::View;
-use tidewater::storage::MemoryStore;
 
 /// The time at which every test starts.
 pub const START: Now = Now { wall_ms: 1_800_000_000_000, mono_us: 10_000_000 };

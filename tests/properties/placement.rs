@@ -3,8 +3,8 @@
 
 use proptest::prelude::*;
 use tidewater::data::id::{NodeId, Partition};
+use tidewater::internal::ring::table::Table;
 use tidewater::ring::layout::{Layout, Member};
-use tidewater::ring::table::Table;
 
 const PARTITIONS: u16 = 1_024;
 /// Node-name prefixes. Placement depends on the names, so each prefix gives a different cluster.

@@ -1,6 +1,6 @@
 //! Cluster clients follow a layout change, and plain clients keep using a node that leaves.
 
-use tidewater::devcluster::Resizer;
+use tidewater::internal::devcluster::Resizer;
 
 use crate::redis::harness::{Cluster, block_on, until};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidewater::devcluster::process::Signal;
+use tidewater::internal::devcluster::process::Signal;
 
 use crate::redis::harness::{Cluster, Resp, assert_starts, op_id, until};
 

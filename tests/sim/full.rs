@@ -5,7 +5,7 @@ mod injected_bugs;
 mod new_seeds;
 
 use new_seeds::{run_new_seeds, run_new_swarm_seeds};
-use tidewater::sim::plan::Aim;
+use tidewater::internal::sim::plan::Aim;
 
 /// Number of new seeds for the general scenario family.
 const USUAL: u64 = 300;

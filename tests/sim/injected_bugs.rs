@@ -7,10 +7,10 @@
 use std::fs;
 use std::sync::Mutex;
 
-use tidewater::node::injected_bugs::InjectedBug;
-use tidewater::sim::check::Violation;
-use tidewater::sim::plan::Aim;
-use tidewater::sim::{self, SimOptions};
+use tidewater::internal::node::injected_bugs::InjectedBug;
+use tidewater::internal::sim::check::Violation;
+use tidewater::internal::sim::plan::Aim;
+use tidewater::internal::sim::{self, SimOptions};
 
 use crate::new_seeds::on_all_cores;
 

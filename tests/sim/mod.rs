@@ -5,8 +5,8 @@
 mod new_seeds;
 
 use new_seeds::{check_new_seeds, run_new_seeds, run_new_swarm_seeds};
-use tidewater::sim::plan::Aim;
-use tidewater::sim::{self, Lines, SimOptions};
+use tidewater::internal::sim::plan::Aim;
+use tidewater::internal::sim::{self, Lines, SimOptions};
 
 /// Number of new seeds for each scenario family.
 const AIMED: u64 = 4;

@@ -2,9 +2,9 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use tidewater::sim::plan::Aim;
-use tidewater::sim::summary::Summary;
-use tidewater::sim::{self, SimOptions, Verdict};
+use tidewater::internal::sim::plan::Aim;
+use tidewater::internal::sim::summary::Summary;
+use tidewater::internal::sim::{self, SimOptions, Verdict};
 
 /// Returns the first new seed. It is derived from the hash of the committed `src` folder, so each change of the code
 /// tests different seeds reproducibly.

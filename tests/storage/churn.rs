@@ -8,17 +8,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rocksdb::{PerfContext, PerfMetric};
-use tidewater::data::clock::Now;
 use tidewater::data::decimal::Decimal;
 use tidewater::data::id::{Incarnation, NodeId, OpId, Partition};
 use tidewater::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, ScanRequest, SetExpiry};
-use tidewater::node::bare_lane::{BareLane, Output};
-use tidewater::node::io::ShardOptions;
-use tidewater::node::replica::Overlay;
-use tidewater::node::shard::Shard;
+use tidewater::internal::data::clock::Now;
+use tidewater::internal::node::bare_lane::{BareLane, Output};
+use tidewater::internal::node::io::ShardOptions;
+use tidewater::internal::node::replica::Overlay;
+use tidewater::internal::node::shard::Shard;
+use tidewater::internal::ring::view::View;
+use tidewater::internal::storage::{Batch, RocksOptions, RocksStore, Space, Storage};
 use tidewater::ring::layout::{Layout, Member};
-use tidewater::ring::view::View;
-use tidewater::storage::{Batch, RocksOptions, RocksStore, Space, Storage};
 
 /// The number of members or fields that stay in a collection.
 const LIVE: usize = 10;

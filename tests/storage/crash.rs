@@ -11,7 +11,7 @@ use std::process::Command;
 
 use bytes::Bytes;
 use tidewater::data::id::mix64;
-use tidewater::storage::{Batch, FailStop, RocksOptions, RocksStore, Space, Storage, StoreError};
+use tidewater::internal::storage::{Batch, FailStop, RocksOptions, RocksStore, Space, Storage, StoreError};
 
 const SMALL: RocksOptions = RocksOptions { memory_bytes: 0 };
 

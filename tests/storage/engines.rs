@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
 use tidewater::data::id::mix64;
-use tidewater::storage::{
+use tidewater::internal::storage::{
     Batch, FailStop, MAX_BATCH_BYTES, MemoryStore, Overlay, SharedStorage, Space, Storage, StoreError, prefix_end,
 };
 
@@ -39,7 +39,7 @@ impl Rocks {
 #[cfg(feature = "rocks")]
 impl Backend for Rocks {
     fn open(&self) -> SharedStorage {
-        use tidewater::storage::{RocksOptions, RocksStore};
+        use tidewater::internal::storage::{RocksOptions, RocksStore};
         Arc::new(RocksStore::open(self.0.path(), RocksOptions { memory_bytes: 0 }).unwrap())
     }
 }

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use tidewater::data::id::Incarnation;
-use tidewater::storage::folder::FORMAT;
-use tidewater::storage::{DataFolder, FolderError, Start};
+use tidewater::internal::storage::folder::FORMAT;
+use tidewater::internal::storage::{DataFolder, FolderError, Start};
 
 /// A placement in the format of `Layout::placement`.
 const PLACEMENT: &str = "layout.replicas = 3\nlayout.partitions = 64\nlayout.members.n1 = \"weight 1 in zone a\"\n";
@@ -324,7 +324,7 @@ fn an_old_or_damaged_mark_does_not_resume() {
 #[cfg(feature = "rocks")]
 #[test]
 fn a_flushed_and_closed_store_resumes() {
-    use tidewater::storage::{Batch, RocksOptions, RocksStore, Space, Storage};
+    use tidewater::internal::storage::{Batch, RocksOptions, RocksStore, Space, Storage};
     let temp = tempfile::tempdir().unwrap();
     for round in 0..3u64 {
         let (folder, start) = open(temp.path()).unwrap();

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use tidewater::data::id::Incarnation;
-use tidewater::storage::wipe::{Wiped, mark, settle};
-use tidewater::storage::{DataFolder, FolderError};
+use tidewater::internal::storage::wipe::{Wiped, mark, settle};
+use tidewater::internal::storage::{DataFolder, FolderError};
 
 /// Creates a cleanly shut down data directory with one store file and a stale process ID file.
 fn used(path: &Path) {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tidewater::devcluster::process::Signal;
+use tidewater::internal::devcluster::process::Signal;
 
 use crate::checks::{format_of, until_migrated};
 use crate::common::{self, Cli, PROGRAM, until, until_some};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidewater::devcluster::process::Signal::{self, Kill, Terminate};
+use tidewater::internal::devcluster::process::Signal::{self, Kill, Terminate};
 
 use crate::checks::{STORE_FORMAT, until_scrubbed_clean};
 use crate::cluster::Release::{self, Latest, Oldest};

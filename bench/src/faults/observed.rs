@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidewater::admin::ClusterStatus;
+use tidewater::internal::admin::ClusterStatus;
 
 use crate::load::history::Links;
 use crate::report::format;

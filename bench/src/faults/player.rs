@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tidewater::Client;
-use tidewater::admin::ClusterStatus;
+use tidewater::internal::admin::ClusterStatus;
 use tokio::sync::watch;
 use tokio::time::sleep;
 

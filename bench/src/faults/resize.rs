@@ -8,10 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tidewater::data::op::Key;
-use tidewater::data::path::{key_prefix, row_key};
-use tidewater::devcluster::{Resized, Resizer};
-use tidewater::ring::view::View;
-use tidewater::wire::codec;
+use tidewater::internal::data::path::{key_prefix, row_key};
+use tidewater::internal::devcluster::{Resized, Resizer};
+use tidewater::internal::ring::view::View;
+use tidewater::internal::wire::codec;
 use tidewater::{Client, ClientOptions};
 use tokio::time::sleep;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidewater::Client;
-use tidewater::admin::ClusterStatus;
+use tidewater::internal::admin::ClusterStatus;
 use tidewater::wire::fault::{FAULT_MAX_MS, FaultOrder};
 
 use super::injector::{EXPIRY_MARGIN, try_each};

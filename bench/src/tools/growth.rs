@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use clap::{Parser, value_parser};
 use futures_util::future::try_join_all;
 use tidewater::data::id::hash64;
-use tidewater::data::path::PLACES;
+use tidewater::internal::data::path::PLACES;
 use tidewater::{Client, ClientError};
 use tokio::time::timeout;
 

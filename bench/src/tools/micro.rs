@@ -9,22 +9,22 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use tidewater::data::clock::{Hlc, Now, Stamp};
-use tidewater::data::context::Context;
 use tidewater::data::decimal::Decimal;
 use tidewater::data::id::{Dot, Incarnation, NodeId, OpId, Partition, StoreId, hash64, mix64};
 use tidewater::data::op::{Condition, Key, Op, Request, SetExpiry};
-use tidewater::data::row::{Generation, Register, Row, merge};
-use tidewater::node::bare_lane::{BareLane, Frame, Output};
-use tidewater::node::io::ShardOptions;
-use tidewater::node::membership::{Membership, SwimOptions};
-use tidewater::node::replica::Overlay;
-use tidewater::node::shard::Shard;
+use tidewater::internal::data::clock::{Hlc, Now, Stamp};
+use tidewater::internal::data::context::Context;
+use tidewater::internal::data::row::{Generation, Register, Row, merge};
+use tidewater::internal::node::bare_lane::{BareLane, Frame, Output};
+use tidewater::internal::node::io::ShardOptions;
+use tidewater::internal::node::membership::{Membership, SwimOptions};
+use tidewater::internal::node::replica::Overlay;
+use tidewater::internal::node::shard::Shard;
+use tidewater::internal::ring::table::Table;
+use tidewater::internal::ring::view::View;
+use tidewater::internal::storage::{MemoryStore, Storage};
 use tidewater::ring::layout::{Layout, Member};
 use tidewater::ring::slot;
-use tidewater::ring::table::Table;
-use tidewater::ring::view::View;
-use tidewater::storage::{MemoryStore, Storage};
 
 use crate::cluster::Outcome;
 use crate::{Arguments, Figure, Machine};
@@ -51,7 +51,7 @@ pub(super) fn main(words: &[String]) -> Outcome<()> {
         turns(&arguments, &mut figures, "rocks", || {
             number.set(number.get() + 1);
             let path = folder.path().join(number.get().to_string());
-            tidewater::storage::RocksStore::open(&path, Default::default()).expect("a new store opens")
+            tidewater::internal::storage::RocksStore::open(&path, Default::default()).expect("a new store opens")
         });
     }
     membership(&arguments, &mut figures);

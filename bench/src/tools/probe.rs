@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use tidewater::admin::ClusterStatus;
+use tidewater::internal::admin::ClusterStatus;
 use tidewater::wire::status::NodeStatus;
 use tokio::time::timeout;
 

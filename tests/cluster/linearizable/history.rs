@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use tidewater::sim::random::Random;
+use tidewater::internal::sim::random::Random;
 use todc_utils::{Action, History, Specification, WGLChecker};
 
 use crate::common::WAIT_MAX;

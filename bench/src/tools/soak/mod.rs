@@ -243,7 +243,7 @@ impl Soak {
 #[cfg(test)]
 mod tests {
     use tidewater::data::id::NodeId;
-    use tidewater::node::io::ShardOptions;
+    use tidewater::internal::node::io::ShardOptions;
 
     use super::*;
 

@@ -4,9 +4,9 @@ use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidewater::admin::ClusterStatus;
-use tidewater::cli::connect::identity;
-use tidewater::devcluster::{ClusterSpec, LocalCluster};
+use tidewater::internal::admin::ClusterStatus;
+use tidewater::internal::cli::connect::identity;
+use tidewater::internal::devcluster::{ClusterSpec, LocalCluster};
 use tidewater::{Client, ClientOptions};
 
 use super::cassandra::{Cassandra, Level, Tuning};

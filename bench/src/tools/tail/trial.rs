@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::stream;
+use tidewater::internal::ring::table::Table;
 use tidewater::ring::layout::Layout;
 use tidewater::ring::slot::partition;
-use tidewater::ring::table::Table;
 use tidewater::{Client, ClientOptions};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
