@@ -33,11 +33,17 @@ pub mod data {
     pub mod context {
         pub use crate::data::context::Context;
     }
+    pub mod decimal {
+        pub use crate::data::decimal::Decimal;
+    }
     pub mod mutation {
         pub use crate::data::mutation::{Basis, Delta, Effect, Entry, Mutation, context_token};
     }
     pub mod object {
         pub use crate::data::object::Object;
+    }
+    pub mod op {
+        pub use crate::data::op::{Condition, DeadlineCondition, Op, Reply, RequestError, SetExpiry, Type};
     }
     pub mod path {
         pub use crate::data::path::{Component, PLACES, Path, key_prefix, parse_row_key, row_key};

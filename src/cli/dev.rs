@@ -9,8 +9,8 @@ use super::args::start::DevArgs;
 use super::{CliError, print, render};
 use crate::admin::progress::ShareProgress;
 use crate::devcluster::{
-    ClusterSpec, LocalCluster, LocalEvent, NodeFlags, Resizer, StopSignals, demo_marker, own_program, restart_command,
-    restart_with,
+    ClusterSpec, LocalCluster, LocalEvent, NodeFlags, Resizer, StopSignals, demo_marker, own_program, restart,
+    restart_command,
 };
 
 const WATCH_EVERY: Duration = Duration::from_millis(250);
@@ -20,8 +20,7 @@ const STOP_GRACE: Duration = Duration::from_secs(10);
 pub(super) async fn run(args: DevArgs) -> Result<ExitCode, CliError> {
     let (program, flags) = (own_program()?, NodeFlags { allow_faults: args.allow_faults, overrides: args.overrides });
     if let Some(number) = args.restart {
-        let pid =
-            restart_with(&args.data, number, &program, &flags.with_stored(&args.data)?, args.ready_timeout).await?;
+        let pid = restart(&args.data, number, &program, &flags.with_stored(&args.data)?, args.ready_timeout).await?;
         print(&format!("n{number} is back (pid {pid}).\n"))?;
         return Ok(ExitCode::SUCCESS);
     }

@@ -191,7 +191,7 @@ fn print_receipt<T>(request: &RequestArgs, read: bool, answer: &Proven<T>, names
             _ => own,
         };
         let asked = chosen.consistency(Default::default());
-        eprint!("{}", render::proven_receipt(answer, &answer.proof, read, &asked, names));
+        eprint!("{}", render::receipt(answer, &answer.proof, read, &asked, names));
     }
     if let Some(token) = &answer.proof.session {
         eprintln!("session {token}");

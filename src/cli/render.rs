@@ -3,8 +3,6 @@
 use std::fmt::Write;
 use std::time::Duration;
 
-use serde_json::{Value, json};
-
 pub(super) use crate::admin::format::one_line;
 pub use crate::admin::format::{
     bytes, bytes_of_json, columns, count, counted, duration, hexadecimal, json_bytes, text,
@@ -44,18 +42,9 @@ impl Names<'_> {
 ///                 n4   stand-in for n3     zone c
 ///   missing       n3
 /// ```
-pub fn receipt<T>(answer: &Answer<T>, read: bool, asked: &Consistency, names: &Names) -> String {
-    proven_receipt(answer, &Proof::default(), read, asked, names)
-}
-
-/// Like [`receipt`], with the position or age that `proof` has.
-pub(super) fn proven_receipt<T>(
-    answer: &Answer<T>,
-    proof: &Proof,
-    read: bool,
-    asked: &Consistency,
-    names: &Names,
-) -> String {
+///
+/// The receipt also shows the position or age that `proof` has.
+pub(super) fn receipt<T>(answer: &Answer<T>, proof: &Proof, read: bool, asked: &Consistency, names: &Names) -> String {
     let receipt = &answer.receipt;
     let needed = |noun| counted(receipt.needed.into(), noun);
     let mut lines = vec![match (proof.position, proof.age_ms) {
@@ -160,16 +149,14 @@ fn acknowledgements(acks: &[Ack], names: &Names) -> String {
 }
 
 /// Formats a receipt as JSON, with node names instead of IDs.
-pub fn receipt_json(receipt: &Receipt, names: &Names) -> Value {
-    json!(json_receipt(receipt, names))
-}
-
 pub(super) fn json_receipt(receipt: &Receipt, names: &Names) -> JsonReceipt {
     JsonReceipt::named(receipt, &|node| names.name(node), &|node| names.zone(node).to_owned())
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::data::consistency::Level;
     use crate::ring::layout::Member;
@@ -217,7 +204,7 @@ mod tests {
     #[test]
     fn receipt_lists_each_replicas_role() {
         let asked = Consistency { write: Level::Quorum, ..Consistency::default() };
-        let output = receipt(&answer(), false, &asked, &Names(&layout()));
+        let output = receipt(&answer(), &Proof::default(), false, &asked, &Names(&layout()));
         assert_eq!(
             output,
             "  asked         write quorum: 2 acknowledgements
@@ -235,7 +222,7 @@ mod tests {
 
     #[test]
     fn a_receipt_in_json_names_the_nodes() {
-        let output = receipt_json(&answer().receipt, &Names(&layout()));
+        let output = json!(json_receipt(&answer().receipt, &Names(&layout())));
         assert_eq!(output["coordinator"], "n2");
         assert_eq!(output["acks"][2]["stand_in_for"], "n3");
         assert_eq!(output["missing"], json!(["n3", "n1"]));
@@ -244,25 +231,25 @@ mod tests {
     #[test]
     fn quorum_completed_by_a_fallback_or_catching_up_owner_is_degraded() {
         let layout = layout();
-        assert_eq!(receipt_json(&answer().receipt, &Names(&layout))["degraded"], false);
+        assert_eq!(json!(json_receipt(&answer().receipt, &Names(&layout)))["degraded"], false);
         for (read, replaced, role, risk) in
             [(true, "n1", "n1  owner, catching up", "may be stale"), (false, "n3", "n1  stand-in for n3", "may miss")]
         {
             let mut answer = answer();
             answer.receipt.acks.truncate(2);
             answer.receipt.acks[1].stand_in_for = Some(NodeId::from_name(replaced));
-            let output = receipt(&answer, read, &Consistency::default(), &Names(&layout));
+            let output = receipt(&answer, &Proof::default(), read, &Consistency::default(), &Names(&layout));
             for expected in ["degraded      1 in-sync owner of 2 needed", role, risk] {
                 assert!(output.contains(expected), "{expected}: {output}");
             }
-            assert_eq!(receipt_json(&answer.receipt, &Names(&layout))["degraded"], true);
+            assert_eq!(json!(json_receipt(&answer.receipt, &Names(&layout)))["degraded"], true);
         }
     }
 
     #[test]
     fn a_receipt_of_a_refusal_is_readable_too() {
         let refused = Answer { value: (), receipt: Receipt::default(), op_id: None, attempts: 1 };
-        let output = receipt(&refused, true, &Consistency::default(), &Names(&layout()));
+        let output = receipt(&refused, &Proof::default(), true, &Consistency::default(), &Names(&layout()));
         assert!(output.contains("no replica"), "{output}");
     }
 }

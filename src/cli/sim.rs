@@ -20,7 +20,7 @@ use crate::sim::check::Violation;
 use crate::sim::exemption::{Basis, Exemption};
 use crate::sim::plan::{Aim, Plan};
 use crate::sim::random::Random;
-use crate::sim::shrink::{Shrunk, shrink_scenario};
+use crate::sim::shrink::{Shrunk, shrink};
 use crate::sim::summary::{FaultCount, SEEDS_THAT_MEET_ALL, Summary, rare};
 use crate::sim::swarm::{self, Meetings};
 use crate::sim::{Lines, Scenario, SimOptions, Verdict};
@@ -169,7 +169,7 @@ fn smaller(args: &SimArgs, seed: u64) -> Result<ExitCode, CliError> {
     let scenario = args.scenario(seed);
     let whole = scenario.plan.clone();
     let progress = Progress::new("shrinking", "smaller scenarios", None, args.output == Output::Json);
-    let found = shrink_scenario(seed, scenario, &options, args.tries, |best: &Shrunk| {
+    let found = shrink(seed, scenario, &options, args.tries, |best: &Shrunk| {
         progress.advance(0);
         progress.say(&format!("{} tried: {}", render::count(best.tried), size(&best.plan)));
     });

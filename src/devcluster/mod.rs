@@ -34,8 +34,8 @@ mod signals;
 
 pub use cluster::LocalCluster;
 pub(crate) use flags::NodeFlags;
-pub(crate) use node::restart_with;
-pub use node::{LocalEvent, LocalNode, own_program, restart, restart_command};
+pub(crate) use node::restart;
+pub use node::{LocalEvent, LocalNode, own_program, restart_command};
 pub use plan::{ClusterSpec, Plan};
 pub use resize::{Resized, Resizer};
 pub(crate) use restored::{Purpose, create_restored};

@@ -157,18 +157,7 @@ pub fn restart_command(data: &Path, number: u16, allow_faults: bool) -> String {
 
 /// Starts node `number` of the cluster in `data` without taking the supervisor's lock, waits up to `longest` until the
 /// node is ready, and returns its PID.
-pub async fn restart(
-    data: &Path,
-    number: u16,
-    program: &Path,
-    allow_faults: bool,
-    longest: Duration,
-) -> Result<u32, CliError> {
-    restart_with(data, number, program, &NodeFlags { allow_faults, overrides: Vec::new() }, longest).await
-}
-
-/// Like [`restart`], with any flags.
-pub(crate) async fn restart_with(
+pub(crate) async fn restart(
     data: &Path,
     number: u16,
     program: &Path,

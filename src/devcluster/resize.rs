@@ -9,7 +9,7 @@ use super::files::make_certificates;
 use super::node::POLL;
 use super::process::{ReadyFile, Signal};
 use super::roster::Roster;
-use super::{LocalNode, NodeFlags, Plan, restart_with, settings};
+use super::{LocalNode, NodeFlags, Plan, restart, settings};
 use crate::admin::CliError;
 use crate::admin::certificates::admin_identity;
 use crate::admin::layout::{ChangeError, ChangeProgress, Edit, MemberEdit, Nodes, Operator, Survey};
@@ -122,7 +122,7 @@ impl Resizer {
             }
         };
         if ReadyFile::read(&node.store).is_none() {
-            restart_with(&self.data, node.number, program, flags, ready_timeout).await?;
+            restart(&self.data, node.number, program, flags, ready_timeout).await?;
         }
         let resized = self.change(&[node.number], &[], show).await?;
         Ok((node, resized))

@@ -256,7 +256,7 @@ impl Host {
             name: config.name.clone(),
             store: store.clone(),
             peers: peers.clone(),
-            faults: control.map(|control| Faults::start_with(config, control, disk, peers.clone())),
+            faults: control.map(|control| Faults::start(config, control, disk, peers.clone())),
             traffic,
             unsynced: AtomicBool::new(false),
             disk: DiskUsage::default(),

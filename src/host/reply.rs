@@ -112,27 +112,6 @@ impl HungUp {
     }
 }
 
-/// Delivers one response through a oneshot channel.
-pub struct Awaited {
-    pub answer: oneshot::Sender<Response>,
-    pub hung_up: Arc<HungUp>,
-}
-
-impl Answered for Awaited {
-    fn answer(self: Box<Self>, response: Response) {
-        // The caller may have stopped waiting.
-        drop(self.answer.send(response));
-    }
-
-    fn hung_up_us(&self) -> Option<u64> {
-        self.hung_up.at_us()
-    }
-
-    fn is_gone(&self) -> bool {
-        self.answer.is_closed()
-    }
-}
-
 /// Delivers one response, with its proof, through a oneshot channel.
 pub(super) struct AwaitedReply {
     pub answer: oneshot::Sender<(Response, Option<Proof>)>,
@@ -264,11 +243,6 @@ impl Requester {
 }
 
 impl ReplyTo {
-    /// Delivers the response and records it in the request metrics. `now_us` is monotonic time.
-    pub fn answer(self, response: Response, now_us: u64) {
-        Requester { reply: self, terms: None }.answer(response, None, now_us);
-    }
-
     /// Returns true if the client does not retry on another node while it waits for this response.
     pub fn is_sole(&self) -> bool {
         match self {

@@ -334,12 +334,6 @@ impl AntiEntropy {
         took_us - *best_response_us
     }
 
-    /// Estimates the queueing delay of the log page that just arrived: its response time minus the peer's best response
-    /// time and the page's own processing time, `work_us`.
-    pub fn held_up_us(&mut self, partition: Partition, now_us: u64, work_us: u64) -> u64 {
-        self.record_response(partition, now_us).saturating_sub(work_us)
-    }
-
     /// Extends the pause before the next pull by `pause_us`.
     pub fn rest(&mut self, now_us: u64, pause_us: u64) {
         if pause_us > 0 {
@@ -731,7 +725,7 @@ mod tests {
         let mut pull = |peer, asked_us: u64, took_us: u64, work_us| {
             state.take_report(peer, Partition(1), upto(1), &upto(0));
             assert_eq!(state.next_pull(asked_us), Some((Partition(1), peer)));
-            let held_up_us = state.held_up_us(Partition(1), asked_us + took_us, work_us);
+            let held_up_us = state.record_response(Partition(1), asked_us + took_us).saturating_sub(work_us);
             state.end_pull(Partition(1));
             held_up_us
         };
@@ -768,7 +762,7 @@ mod tests {
             let asked: Vec<_> = std::iter::from_fn(|| state.next_pull(0)).collect();
             let mut held_up_us = 0;
             for (partition, _) in &asked {
-                held_up_us = state.held_up_us(*partition, took_us, 0);
+                held_up_us = state.record_response(*partition, took_us);
                 state.end_pull(*partition);
             }
             (asked.len(), held_up_us)

@@ -300,13 +300,8 @@ impl GcRounds {
         questions
     }
 
-    /// Restarts each GC round that is waiting for a member newly listed in `without` (the members excluded for being
-    /// down too long), or that left out a member no longer listed. A restarted round asks the rest of `members`.
-    pub fn leave_out(&mut self, without: &[Fence], members: &[NodeId]) {
-        self.partitions().into_iter().for_each(|partition| self.leave_out_of(partition, without, members));
-    }
-
-    /// Like [`Self::leave_out`], for the round of one partition.
+    /// Restarts the partition's GC round if it is waiting for a member newly listed in `without` (the members excluded
+    /// for being down too long), or left out a member no longer listed. A restarted round asks the rest of `members`.
     pub(crate) fn leave_out_of(&mut self, partition: Partition, without: &[Fence], members: &[NodeId]) {
         let Some(round) = self.rounds.get_mut(&partition) else { return };
         let back = round.without.iter().any(|fence| !without.contains(fence));

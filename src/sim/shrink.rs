@@ -17,19 +17,8 @@ pub struct Shrunk {
 }
 
 /// Searches for a smaller plan that fails in the same checker, using at most `tries_max` runs. Returns `None` if the
-/// given plan does not fail.
-pub fn shrink(
-    seed: u64,
-    plan: Plan,
-    options: &SimOptions,
-    tries_max: u64,
-    progress: impl FnMut(&Shrunk),
-) -> Option<Shrunk> {
-    shrink_scenario(seed, Scenario::of_aim(seed, plan, options.aim), options, tries_max, progress)
-}
-
-/// Like [`shrink`]. The operator does the same in every candidate.
-pub(crate) fn shrink_scenario(
+/// given plan does not fail. The operator does the same in every candidate.
+pub(crate) fn shrink(
     seed: u64,
     Scenario { plan, layouts, has_restore, has_damage, checks }: Scenario,
     options: &SimOptions,

@@ -147,6 +147,7 @@ impl FrameReader {
     }
 
     /// Appends a copy of `bytes`.
+    #[cfg(any(test, fuzzing))]
     pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }

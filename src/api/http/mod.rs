@@ -100,18 +100,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const TLS_HANDSHAKE: u8 = 0x16;
 
 /// Serves HTTP/1.1 on `listener` until `shutdown` becomes true or its sender is dropped. Then finishes the requests in
-/// flight and returns, within the timeout. This serves only the read-only routes.
-pub async fn serve<B: Backend>(
-    listener: TcpListener,
-    node: B,
-    options: HttpOptions,
-    shutdown: watch::Receiver<bool>,
-) -> io::Result<()> {
-    serve_with(listener, node, options, None, shutdown).await
-}
-
-/// Like [`serve`]. With `api`, it also serves the dashboard and the routes under `/v1`.
-pub(crate) async fn serve_with<B: Backend>(
+/// flight and returns, within the timeout. With `api`, it also serves the dashboard and the routes under `/v1`.
+pub(crate) async fn serve<B: Backend>(
     listener: TcpListener,
     node: B,
     options: HttpOptions,

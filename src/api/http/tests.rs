@@ -211,7 +211,7 @@ impl Server {
         let at = listener.local_addr().unwrap();
         let (stop, stopped) = watch::channel(false);
         let node = Fake::new();
-        let served = tokio::spawn(serve(listener, node.clone(), options, stopped));
+        let served = tokio::spawn(serve(listener, node.clone(), options, None, stopped));
         Self { node, at, stop, served }
     }
 

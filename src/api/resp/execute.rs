@@ -9,7 +9,7 @@ use crate::api::resp::keys::{key_scan, long_removal, paged_read};
 use crate::api::resp::limits::budget::{self, Budget};
 use crate::api::resp::plan::{Many, Part, Plan, RequestOptions};
 use crate::api::resp::protocol::frame::Frame;
-use crate::api::resp::protocol::outcome::{self, ErrorReply, Outcome};
+use crate::api::resp::protocol::outcome::{ErrorReply, Outcome};
 pub(super) use crate::api::resp::retry::derived;
 use crate::api::resp::{declined, retry};
 use crate::data::attempt::Attempt;
@@ -27,24 +27,6 @@ pub(super) const PARTS_AT_ONCE: usize = 256;
 /// The number of a first write that follows several steps without a write, as in `COPY`. Stored operation IDs derive
 /// from it, so it cannot change.
 const FIRST_WRITE_OF_COPY: u64 = 4;
-
-/// The result of an executed command.
-pub struct Done {
-    /// Position of the command in the connection's queue.
-    pub ticket: u64,
-    pub frame: Frame,
-    /// The receipt (the report of which replicas answered) of the command's request with the fewest acknowledgements,
-    /// and the number of requests. `None` if the command made no single-key request.
-    pub receipt: Option<(Receipt, usize)>,
-    /// True if the command submitted at least one write.
-    pub mutation: bool,
-}
-
-/// Runs a command's plan to completion. `ticket` is the command's position in its connection's queue.
-pub async fn execute<B: Backend>(backend: B, ticket: u64, plan: Plan, terms: RequestOptions, budget: Budget) -> Done {
-    let Outcome { answer, receipt, mutation } = run(backend, plan, terms, budget).await;
-    Done { ticket, frame: outcome::frame(answer), receipt, mutation }
-}
 
 /// Runs a command's plan to completion. Most single-request plans bypass this function: the connection submits them directly.
 pub(super) async fn run<B: Backend>(backend: B, mut plan: Plan, terms: RequestOptions, budget: Budget) -> Outcome {

@@ -92,13 +92,8 @@ impl<S> Drop for ReplyHandle<S> {
 
 impl<S: Send + 'static> Mailbox<S> {
     /// Creates an empty mailbox. `hung_up` records the client's disconnect, so that the node can see it for each
-    /// request in flight.
-    pub fn new(hung_up: Arc<HungUp>) -> Self {
-        Self::with_timing(hung_up, |_, _| {})
-    }
-
-    /// Like [`Mailbox::new`], but `record_phases` is told where each slow request spent its time.
-    pub(super) fn with_timing(hung_up: Arc<HungUp>, record_phases: fn(&mut S, Phases)) -> Self {
+    /// request in flight. `record_phases` is told where each slow request spent its time.
+    pub(super) fn new(hung_up: Arc<HungUp>, record_phases: fn(&mut S, Phases)) -> Self {
         let inner = Inner { delivered: Mutex::new(Vec::new()), waker: AtomicWaker::new(), hung_up, record_phases };
         Self { inner: Arc::new(inner), awaited: 0 }
     }
@@ -139,7 +134,7 @@ mod tests {
 
     #[test]
     fn every_request_is_delivered_once_even_if_dropped() {
-        let mut mailbox = Mailbox::new(Arc::default());
+        let mut mailbox = Mailbox::new(Arc::default(), |_, _| {});
         let pending = |ticket| PendingReply {
             ticket,
             shape: Shape::Plain(crate::api::resp::plan::shape::integer),

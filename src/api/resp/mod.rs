@@ -47,7 +47,6 @@ mod recovery;
 mod retry;
 mod scripts;
 mod sender;
-pub mod session;
 mod stream;
 mod task;
 #[cfg(test)]

@@ -8,11 +8,11 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 
+use super::client_state::Client;
 use super::commands::{self, Command, tidewater};
 use super::dispatch::Resolved;
 use super::mailbox::IDLE_CAPACITY;
 use super::protocol::outcome::{Answer, Outcome, error_word};
-use super::session::Client;
 use crate::data::consistency::{Consistency, Receipt};
 use crate::host::clock;
 use crate::host::telemetry::{

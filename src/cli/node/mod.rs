@@ -251,7 +251,7 @@ async fn start(
     };
     let http_options = HttpOptions { key_size_max: config.limits.key_bytes_max as usize, ..HttpOptions::default() };
     let api = Some(http::Api::new(host.handle().clone(), &config, extra.http, host.identity().clone()));
-    let http = task::spawn(http::serve_with(http_listener, host.handle().clone(), http_options, api, closed.clone()));
+    let http = task::spawn(http::serve(http_listener, host.handle().clone(), http_options, api, closed.clone()));
     let handle = host.handle().clone();
     let resp = if config.resp.tls {
         let acceptor = resp_server_config(host.identity(), false).map_err(|error| failed(&error))?;

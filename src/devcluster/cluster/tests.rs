@@ -83,9 +83,14 @@ async fn nodes_start_exit_restart_and_stop() {
     assert_eq!(log_tail, ["opening"]);
     assert_eq!(cluster.nodes()[1].pid(), None);
 
-    let pid = restart(&data, 2, &program, false, LONGEST).await.expect("started beside");
+    let pid = restart(&data, 2, &program, &NodeFlags { allow_faults: false, overrides: Vec::new() }, LONGEST)
+        .await
+        .expect("started beside");
     assert_eq!(until_event(&mut cluster).await, LocalEvent::Back { name: "n2".into(), pid });
-    let again = restart(&data, 2, &program, false, LONGEST).await.expect_err("it runs").to_string();
+    let again = restart(&data, 2, &program, &NodeFlags { allow_faults: false, overrides: Vec::new() }, LONGEST)
+        .await
+        .expect_err("it runs")
+        .to_string();
     assert!(again.contains("is already running"), "{again}");
 
     let processes: Vec<ProcessId> = cluster.nodes().iter().filter_map(LocalNode::process).collect();
@@ -114,9 +119,15 @@ async fn start_failure_reports_the_log_tail() {
     let error = cluster.start_all(LONGEST).await.expect_err("it cannot").to_string();
     assert!(error.contains("could not start (ended with exit code 2)"), "{error}");
     assert!(error.contains("the disk is made of cheese"), "{error}");
-    let error = restart(&data, 1, &program, false, LONGEST).await.expect_err("it cannot").to_string();
+    let error = restart(&data, 1, &program, &NodeFlags { allow_faults: false, overrides: Vec::new() }, LONGEST)
+        .await
+        .expect_err("it cannot")
+        .to_string();
     assert!(error.contains("made of cheese"), "{error}");
-    let error = restart(&data, 7, &program, false, LONGEST).await.expect_err("there is none").to_string();
+    let error = restart(&data, 7, &program, &NodeFlags { allow_faults: false, overrides: Vec::new() }, LONGEST)
+        .await
+        .expect_err("there is none")
+        .to_string();
     assert!(error.contains("has 1 to 2"), "{error}");
 }
 
@@ -180,7 +191,10 @@ async fn the_supervisor_follows_the_roster() {
 
     let added = crate::devcluster::Resizer::open(&data).expect("opened").create_node().expect("created");
     assert!(data.join("tls/admin.crt").exists(), "a directory of the first release gets an admin certificate");
-    let pid = restart(&data, added.number, &program, false, LONGEST).await.expect("started beside");
+    let pid =
+        restart(&data, added.number, &program, &NodeFlags { allow_faults: false, overrides: Vec::new() }, LONGEST)
+            .await
+            .expect("started beside");
     assert_eq!(until_event(&mut cluster).await, LocalEvent::Back { name: "n3".into(), pid });
 
     let mut roster = Roster::load(&data, &cluster.plan).expect("stored");

@@ -76,13 +76,8 @@ struct State {
 
 impl Faults {
     /// Starts the task that expires faults. Must be called inside a tokio runtime. `control` must belong to the socket
-    /// that `peers` uses.
-    pub fn start(config: &NodeConfig, control: Arc<FaultControl>, peers: Peers) -> Arc<Self> {
-        Self::start_with(config, control, None, peers)
-    }
-
-    /// Like [`Faults::start`]. Without `disk`, which controls the node's store, a slow disk is refused.
-    pub(crate) fn start_with(
+    /// that `peers` uses. Without `disk`, which controls the node's store, a slow disk is refused.
+    pub(crate) fn start(
         config: &NodeConfig,
         control: Arc<FaultControl>,
         disk: Option<Arc<DiskControl>>,

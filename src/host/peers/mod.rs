@@ -51,7 +51,7 @@ pub(super) use duplicates::Namesake;
 use layouts::Layouts;
 use non_members::NonMembers;
 use peer::Peer;
-pub use peer::{Dropped, PeerMember, PeerReport, SendError};
+pub use peer::{PeerMember, PeerReport, SendError};
 pub(super) use silence::KEEP_ALIVE_MS;
 
 /// The reason given for closing a link to a node of an older release once the upgrade is finalized.
@@ -340,6 +340,7 @@ impl Peers {
     }
 
     /// The number of open native client links.
+    #[cfg(test)]
     pub fn clients(&self) -> usize {
         self.0.clients.load(Ordering::Relaxed)
     }
@@ -364,6 +365,7 @@ impl Peers {
     }
 
     /// Stops dialling and accepting, closes all links and waits up to `wait_ms` for the peers to be notified.
+    #[cfg(test)]
     pub async fn shutdown(&self, wait_ms: u64) {
         if let Some(acceptor) = lock(&self.0.acceptor).take() {
             acceptor.abort();

@@ -35,7 +35,7 @@ mod yielding;
 mod tests;
 
 pub use options::{SwimOptions, SwimOptionsError};
-pub use swim::{Membership, MembershipEvent, MembershipStats};
+pub use swim::{Membership, MembershipEvent};
 pub(crate) use yielding::{Condition, Yielding};
 
 /// The interval at which a node decides whether it yields. A node without a quorum also announces itself and dials this often.

@@ -79,7 +79,6 @@ use crate::wire::codec;
 use crate::wire::message::Counted;
 
 pub use allocate::DotAllocator;
-pub use apply::ApplyOutcome;
 use cache::announced_increments::AnnouncedIncrements;
 use cache::kind_index::KindIndex;
 use cache::object_cache::Objects;

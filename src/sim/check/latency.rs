@@ -220,7 +220,7 @@ mod tests {
     fn world_with(kind: Kind, node: usize) -> World {
         let faults = vec![Fault { at_us: 5_000_000, kind, node, other: 1, for_us: 4_000_000, draw: 0 }];
         let plan = Plan { faults, weather: NetworkConditions::FAIR, ..Plan::draw(&Random::new(0), 0, Aim::Tail) };
-        World::new(0, plan, Trace::new(false, false), InjectedBug::None)
+        World::start_all(0, plan, Trace::new(false, false), InjectedBug::None, false)
     }
 
     fn finding_in(mut world: World, sample: &Sample) -> Option<String> {

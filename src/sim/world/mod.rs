@@ -211,10 +211,6 @@ struct Client {
 }
 
 impl World {
-    pub fn new(seed: u64, plan: Plan, trace: Trace, planted: InjectedBug) -> Self {
-        Self::start_all(seed, plan, trace, planted, false)
-    }
-
     /// Starts the nodes and clients. With `has_moves`, the first layout has only some of the nodes, and an operator
     /// changes it.
     pub(crate) fn start_all(seed: u64, plan: Plan, trace: Trace, planted: InjectedBug, has_moves: bool) -> Self {

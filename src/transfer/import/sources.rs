@@ -118,12 +118,6 @@ pub fn is_ndjson(path: &Path) -> bool {
     is_stdin(path) || has_extension(name, &RECORD_EXTENSIONS)
 }
 
-/// Returns true if `path` is read as records by default, or false if it is a file or directory stored as values.
-/// Returns a usage error for a missing path or a special file.
-pub fn has_lines(path: &Path) -> Result<bool, CliError> {
-    Source::classify(path, None).map(|source| source.reading == Reading::Records)
-}
-
 /// Iterates over every file at or below `path`, in name order. Symbolic links below `path` are skipped, so the
 /// traversal cannot loop.
 pub fn walk(path: PathBuf) -> impl Iterator<Item = Result<PathBuf, (PathBuf, io::Error)>> {
@@ -246,7 +240,7 @@ mod tests {
         }
         let inner = folder.path().join("folder.ndjson");
         std::fs::create_dir(&inner).expect("made");
-        assert!(!has_lines(&inner).expect("a folder holds values"));
+        assert!(Source::classify(&inner, None).expect("a folder holds values").reading != Reading::Records);
     }
 
     #[test]

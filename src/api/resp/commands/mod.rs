@@ -45,11 +45,7 @@ pub mod tidewater;
 pub mod transactions;
 mod whole_value;
 
-pub use super::context::{Command, Handler};
+pub use super::context::Command;
 pub use super::flags::*;
-pub use super::protocol::arguments::{
-    decimal, distinct, integer, integer_or, is, subcommand_arity, unknown_subcommand, word,
-};
-pub use prelude::pick;
 pub(super) use table::builder;
 pub use table::{all, find, unknown};

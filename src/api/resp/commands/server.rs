@@ -176,7 +176,7 @@ fn reset(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 }
 
 /// Implements `WAIT`. Plans a reply with the lowest acknowledgement count among the connection's recent writes (see
-/// [`WriteAcks`](crate::api::resp::session::WriteAcks)), minus one for Redis's master. If the client wants more, the
+/// [`WriteAcks`](crate::api::resp::client_state::WriteAcks)), minus one for Redis's master. If the client wants more, the
 /// connection then waits for them, except in a transaction (see `api::resp::wait`).
 fn wait(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     integer(&call.arguments[1])?;

@@ -20,8 +20,6 @@ use crate::wire::trace::TraceParent;
 
 /// Maximum timeout that a client can set, in milliseconds.
 const TIMEOUT_MAX_MS: i64 = 600_000;
-pub(in crate::api::resp) const NEEDS_CONNECTION: &str =
-    "ERR SERIAL, MAXAGE, SESSION and FALLBACK work only on a connection";
 /// The flags of a command that makes no request.
 const LOCAL: Flags = LOADING | STALE | FAST;
 
@@ -187,26 +185,7 @@ fn unknown_option(option: &str) -> Refusal {
     .into()
 }
 
-/// If `name` is the prefix command `TW.WITH` or `TW.ID`, applies its options to `terms` and returns the number of
-/// arguments before the wrapped command. Returns `None` for any other command.
-pub fn unwrap(
-    name: &'static str,
-    arguments: &[Bytes],
-    terms: &mut RequestOptions,
-    facts: &dyn NodeInfo,
-) -> Result<Option<usize>, Refusal> {
-    if !is_prefix(name) {
-        return Ok(None);
-    }
-    let (mut applied, mut own, mut overrides) = (*terms, Choices::default(), None);
-    let taken = apply_prefix(name, arguments, (&mut applied, &mut own), &mut overrides, facts)?;
-    if overrides.is_some() || own.fallback.value().is_some() {
-        return Err(NEEDS_CONNECTION.into());
-    }
-    *terms = applied;
-    Ok(Some(taken))
-}
-
+/// Returns true for the prefix commands `TW.WITH` and `TW.ID`.
 #[inline]
 pub(in crate::api::resp) fn is_prefix(name: &str) -> bool {
     matches!(name, "tw.with" | "tw.id")

@@ -52,7 +52,7 @@ impl<'a, F, B: Backend> InFlight<'a, F, B> {
     pub(super) fn new<S>(connection: &Connection<S>, backend: &'a B) -> Self {
         let hung_up = Arc::<HungUp>::default();
         Self {
-            mailbox: Mailbox::with_timing(hung_up.clone(), |tag: &mut RequestTag, phases| tag.phases = phases),
+            mailbox: Mailbox::new(hung_up.clone(), |tag: &mut RequestTag, phases| tag.phases = phases),
             futures: FuturesUnordered::new(),
             value_bytes_max: connection.server.options.value_size_max,
             memory: connection.server.memory.clone(),

@@ -37,8 +37,9 @@ use tokio::sync::watch;
 use tokio::task::unconstrained;
 
 use crate::api::backend::Backend;
+use crate::api::resp::client_state::Client;
+use crate::api::resp::context::Server;
 use crate::api::resp::mailbox::IDLE_CAPACITY;
-use crate::api::resp::session::{Client, Server};
 use crate::host::clock;
 use in_flight::InFlight;
 use state::{Connection, OUT_BYTES_HIGH};

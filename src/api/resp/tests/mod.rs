@@ -19,9 +19,9 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::commands::transactions;
+use super::context::Server;
 use super::limits::budget;
 use super::protocol::error;
-use super::session::Server;
 use super::{Plain, RespOptions, connection, execute, retry, serve};
 use crate::api::backend::Backend;
 use crate::api::resp::plan::{Plan, RequestOptions, shape};
@@ -641,7 +641,7 @@ async fn spop_stops_after_the_client_disconnects() {
     let hung_up = Arc::new(HungUp::default());
     assert!(hung_up.begin(None) && !hung_up.begin(None));
     let budget = budget::Budget::new(MIB, hung_up);
-    execute::execute(node.clone(), 0, plan, terms, budget).await;
+    execute::run(node.clone(), plan, terms, budget).await;
     assert_eq!(node.state().keys["s".as_bytes()], set("b c"));
 }
 

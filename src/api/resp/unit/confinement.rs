@@ -4,10 +4,10 @@
 //! script's words, and rejects whatever it does not recognize. Neither isolation nor access rules depend on it.
 
 use crate::api::resp::commands;
+use crate::api::resp::context::Server;
 use crate::api::resp::dispatch::Resolved;
 use crate::api::resp::flags::MOVABLE;
 use crate::api::resp::scripts::parse_id;
-use crate::api::resp::session::Server;
 
 /// A larger script is not examined, because the connection's task does that for every call.
 const EXAMINED_BYTES_MAX: usize = 8 << 10;

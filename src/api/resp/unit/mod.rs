@@ -37,6 +37,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use super::client_state::Client;
+use super::client_state::Session;
 use super::context::Server;
 use super::guarantees::{Evidence, SharedToken};
 use super::keys::flush_barrier;
@@ -45,7 +46,6 @@ use super::plan::Plan;
 use super::protocol::outcome::{Answer, ErrorReply, Outcome};
 use super::queue::Touched;
 use super::sender::policies_of;
-use super::session::Session;
 use super::{dispatch, namespace};
 use crate::api::backend::{Backend, has_bug};
 use crate::api::dyn_backend::DynBackend;

@@ -13,6 +13,8 @@ use super::step::{ReadyCommand, Work, guarantees_of, may_have_guarantees};
 use super::{Body, Unit};
 use crate::api::backend::{Backend, has_bug};
 use crate::api::dyn_backend::DynBackend;
+use crate::api::resp::client_state::Session;
+use crate::api::resp::context::Server;
 use crate::api::resp::dispatch::{self, Resolved};
 use crate::api::resp::execute::{computes_writes, derived};
 use crate::api::resp::flags::{ENDS_MULTI, ISOLATED, POPS, SERIAL_ONLY};
@@ -22,7 +24,6 @@ use crate::api::resp::protocol::error::Refusal;
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{Code, ErrorReply};
 use crate::api::resp::protocol::parser;
-use crate::api::resp::session::{Server, Session};
 use crate::api::resp::watches::Watched;
 use crate::node::injected_bugs::InjectedBug;
 

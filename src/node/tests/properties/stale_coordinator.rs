@@ -186,7 +186,7 @@ fn draw_op(of: &Use, draw: u64, number: usize, wall_ms: u64) -> Op {
     if below(4) == 0 {
         return of.read.clone();
     }
-    let own = plan::own_components(&of.read);
+    let own = plan::needs(&of.read).rows.components();
     loop {
         let op = any_op(&mut below, number, wall_ms);
         let wanted = match op {
@@ -201,7 +201,7 @@ fn draw_op(of: &Use, draw: u64, number: usize, wall_ms: u64) -> Op {
             Op::GetExpire { at_ms } => of.ends || at_ms.is_none(),
             _ => true,
         };
-        if wanted && plan::own_components(&op).is_none_or(|components| Some(components) == own) {
+        if wanted && plan::needs(&op).rows.components().is_none_or(|components| Some(components) == own) {
             return op;
         }
     }

@@ -12,7 +12,7 @@ use crate::sim::trace::Trace;
 use crate::sim::world::World;
 
 fn start(plan: Plan) -> World {
-    let mut world = World::new(0, plan, Trace::new(false, false), InjectedBug::None);
+    let mut world = World::start_all(0, plan, Trace::new(false, false), InjectedBug::None, false);
     world.checks = Checks::Replies;
     world.start_frontends(0);
     world
