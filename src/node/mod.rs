@@ -86,6 +86,7 @@ pub(crate) mod shortcuts;
 pub(crate) mod stream_copy;
 pub(crate) mod types;
 pub(crate) mod users;
+mod write_fingerprint;
 
 #[cfg(test)]
 mod tests;

@@ -15,13 +15,13 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::io::ShardOptions;
-use super::migrate;
 use super::removal_notes::Removed;
 use super::replica::{DotAllocator, RECENT_US};
 use super::types::mutations::Mutations;
+use super::{migrate, write_fingerprint};
 use crate::data::clock::Stamp;
 use crate::data::failure::Invalid;
-use crate::data::id::{Dot, Namespace, OpId, Partition, hash64};
+use crate::data::id::{Dot, Namespace, OpId, Partition};
 use crate::data::mutation::{Delta, Mutation};
 use crate::data::object::Object;
 use crate::data::op::{Condition, Key, Op, Reply, Request, RequestError, SetExpiry};
@@ -107,7 +107,7 @@ impl StoredReply {
     pub fn decode(value: &[u8], fingerprint: Option<u64>) -> Option<Self> {
         let Some(own) = fingerprint else { return Self::decode_with(value).map(|(reply, ())| reply) };
         let (reply, first, _) = Self::decode_whole(value)?;
-        Some(if first == own || migrate::replies::has_earlier_fingerprint(value) {
+        Some(if first == own {
             reply
         } else {
             Self { result: Err(Invalid::IdReused.into()), unchanged: true, place: None }
@@ -125,7 +125,7 @@ pub(crate) struct ReplyRow {
 impl ReplyRow {
     /// Returns the row for `request`, unless that has no operation ID. `if_equal` is the argument of `SET ... IFEQ`.
     pub fn of(request: &Request, if_equal: Option<&Bytes>, view: &View) -> Option<Self> {
-        let fingerprint = Some(hash64(&codec::encode(&(&request.key, request.op.common_to_attempts(), if_equal))));
+        let fingerprint = Some(write_fingerprint::of(request, if_equal));
         Some(Self { key: Self::key_of(request, view)?, fingerprint })
     }
 

@@ -32,6 +32,9 @@ const LATEST: Script = Script {
         ("RPUSH retried:list a b c", "3"),
         ("ZADD retried:sorted 1 a 2 b", "2"),
         ("RPUSH serial:retried:list a b c", "3"),
+        ("SADD retried:from moved stays", "2"),
+        ("XADD retried:queue 1-0 item a", "1-0"),
+        ("XGROUP CREATE retried:queue workers 0", "OK"),
     ],
     retried: &[
         ("LPOP retried:list", "a"),
@@ -41,8 +44,20 @@ const LATEST: Script = Script {
         ("INCRBY serial:retried:counter 9", "9"),
         ("LPOP serial:retried:list", "a"),
         ("SET serial:retried:lock holder NX", "OK"),
+        ("PFADD retried:sketch a", "1"),
+        ("XADD retried:capped MAXLEN ~ 5 1-* item a", "1-0"),
+        ("XGROUP CREATECONSUMER retried:queue workers first", "1"),
+        // The retries of these commands take another branch, which only the fingerprints of the stored replies correct.
+        ("SMOVE retried:from retried:to moved", "1"),
+        ("SMOVE retried:from retried:elsewhere late", "0"),
+        ("COPY retried:list retried:copy", "1"),
     ],
-    after: &[("INCR retried:counter", "8"), ("INCR serial:retried:counter", "10"), ("DEL serial:retried:lock", "1")],
+    after: &[
+        ("SADD retried:from late", "1"),
+        ("INCR retried:counter", "8"),
+        ("INCR serial:retried:counter", "10"),
+        ("DEL serial:retried:lock", "1"),
+    ],
     reads: &[
         ("LRANGE retried:list 0 -1", "b c"),
         ("ZRANGE retried:sorted 0 -1", "b"),
@@ -51,6 +66,11 @@ const LATEST: Script = Script {
         ("GET serial:retried:counter", "10"),
         ("LRANGE serial:retried:list 0 -1", "b c"),
         ("EXISTS serial:retried:lock", "0"),
+        ("XLEN retried:capped", "1"),
+        ("SMISMEMBER retried:from moved stays late", "0 1 1"),
+        ("SMEMBERS retried:to", "moved"),
+        ("EXISTS retried:elsewhere", "0"),
+        ("LRANGE retried:copy 0 -1", "b c"),
     ],
 };
 

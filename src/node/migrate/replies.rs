@@ -34,12 +34,6 @@ pub(crate) fn decode_serial(value: &[u8]) -> Option<(StoredReply, Option<Context
     decode_with::<Option<ListedContext>>(value).map(|(reply, context)| (reply, context.map(Context::from)))
 }
 
-/// Returns true if the fingerprint of the reply `value` hashes an earlier encoding of its operation. No retry could match it, and
-/// a client that is told that its ID belongs to another write would apply its own write twice.
-pub(crate) fn has_earlier_fingerprint(value: &[u8]) -> bool {
-    !codec::is_revised(value)
-}
-
 /// Returns the row in which a cluster of version 7 has stored the reply to `request`.
 pub(crate) fn row_of_version_7(Request { key, op_id, .. }: &Request) -> Option<ReplyRow> {
     let key = reserved_key(slot(&key.bytes), &[&(*op_id)?.0, &key_hash(key).to_be_bytes()]);
@@ -360,12 +354,12 @@ mod tests {
     }
 
     #[test]
-    fn a_retry_gets_an_earlier_reply_whatever_its_fingerprint() {
+    fn only_a_retry_of_the_same_write_gets_an_earlier_reply() {
         // The reply, `unchanged`, the place, the fingerprint 9, and one popped element.
         const POP: &[u8] = &[5, 0, 6, 1, 1, b'a', 0, 1, 3, 4, 9, 1, 11, 12, 0];
         let (result, place) = (Ok(Reply::Members(vec!["a".into()])), Some(Place { position: 3, time_ms: 4 }));
         let reply = StoredReply { result, unchanged: false, place };
-        for (length, fingerprint) in [(10, None), (11, Some(8)), (POP.len(), Some(8))] {
+        for (length, fingerprint) in [(10, None), (11, Some(9)), (POP.len(), Some(9))] {
             assert_eq!(StoredReply::decode(&POP[..length], fingerprint).as_ref(), Some(&reply), "{length}");
         }
         assert_eq!(StoredReply::decode_whole(POP).map(|(.., popped)| popped.len()), Some(1));
@@ -378,7 +372,9 @@ mod tests {
 
         let current = reply.encode(Some(9), &ShardOptions::new(NodeId(1)));
         assert_eq!(StoredReply::decode(&current, Some(9)), Some(reply));
-        let refusal = StoredReply::decode(&current, Some(8)).map(|refusal| refusal.result);
-        assert_eq!(refusal, Some(Err(Invalid::IdReused.into())));
+        for value in [POP, &current] {
+            let refusal = StoredReply::decode(value, Some(8)).map(|refusal| refusal.result);
+            assert_eq!(refusal, Some(Err(Invalid::IdReused.into())));
+        }
     }
 }

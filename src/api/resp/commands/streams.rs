@@ -84,8 +84,10 @@ fn options(mut rest: &[Bytes], is_add: bool, default_limit: u64) -> Result<Optio
 }
 
 fn xadd(call: &mut Call<'_>) -> Result<Plan, Refusal> {
-    // An addition runs in one step, and the next one trims further.
-    let Options { trim, if_exists, entry } = options(&call.arguments[2..], true, Trim::APPROXIMATE_PAGE)?;
+    // An addition runs in one step, and the next one trims further. Under the client's ID, the limit is part of the write's stored
+    // fingerprint, and cannot change.
+    let limit = if call.is_named { DEFAULT_LIMIT } else { Trim::APPROXIMATE_PAGE };
+    let Options { trim, if_exists, entry } = options(&call.arguments[2..], true, limit)?;
     let entry = entry.filter(|(_, fields)| !fields.is_empty() && fields.len().is_multiple_of(2));
     let (id, fields) = entry.ok_or_else(|| error::wrong_arity(call.name))?;
     if id == NewId::Exact(StreamId::MIN) {
