@@ -49,6 +49,7 @@ mod serial_restarts;
 mod serial_then_plain;
 mod serial_time;
 mod sessions;
+mod stored_forms;
 mod streams;
 mod transfers;
 mod ttls;
