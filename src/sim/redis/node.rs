@@ -8,7 +8,7 @@ use tokio::io::DuplexStream;
 use tokio::sync::{oneshot, watch};
 
 use crate::api::backend::{Backend, layout_of, owners_in};
-use crate::api::resp::session::Server;
+use crate::api::resp::context::Server;
 use crate::api::resp::{RespOptions, connection, lane_interpreter};
 use crate::data::clock::Now;
 use crate::data::collect::CollectTree;
