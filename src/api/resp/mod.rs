@@ -24,7 +24,7 @@ mod client_state;
 mod cluster;
 pub mod commands;
 pub mod connection;
-mod context;
+pub(crate) mod context;
 mod declined;
 pub(crate) mod dispatch;
 pub mod execute;
