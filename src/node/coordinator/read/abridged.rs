@@ -26,6 +26,9 @@ use crate::wire::message::Scope;
 /// A write reads all rows if the other owners lack more dots than this.
 const UNSHARED_MAX: u64 = 1_024;
 
+/// The rows of a key, and their description if the read was indexed.
+type DescribedRows = (BTreeMap<Path, Row>, Option<Box<Description>>);
+
 /// Returns what the request's reads may leave out.
 #[inline]
 pub(super) fn abridgement(cx: &RequestContext, running: &InFlightRequest) -> Abridgement {
@@ -37,7 +40,7 @@ pub(super) fn read(
     cx: &mut RequestContext,
     running: &InFlightRequest,
     scope: &Scope,
-) -> Result<(BTreeMap<Path, Row>, Option<Box<Description>>), StoreError> {
+) -> Result<DescribedRows, StoreError> {
     let how = abridgement(cx, running);
     let (rows, description) = cx.replica.read_described(cx.overlay, &running.request.key, scope, Some(how))?;
     let mut rows = BTreeMap::from_iter(rows);
