@@ -484,23 +484,21 @@ async fn two_nodes_are_of_other_clusters_only_if_both_have_an_id_and_the_ids_dif
 }
 
 #[tokio::test]
-async fn bulk_frames_have_their_own_stream_only_on_peer_links_of_version_6() {
+async fn bulk_frames_have_their_own_stream_on_peer_links() {
     let authority = authority("shop");
     let options = NetOptions { queue_frames_max: 16, ..NetOptions::default() };
-    let new = |name| bind_as(identity(&authority, name, Role::Node).with_layout(7), options.clone());
-    let ((a, _), (b, addr), (old, old_addr)) = (new("a"), new("b"), bind(&authority, "old", options.clone()));
-    for (to, addr, name, has_own_stream) in [(&b, addr, "b", true), (&old, old_addr, "old", false)] {
-        let mut link = pair(&a, to, &addr, name).await;
-        // The runtime has one thread, so the writer empties no queue between these two calls.
-        assert_eq!(link.dialled.send_all_on(Route::Bulk, &vec![Bytes::from("page"); 17]), (16, Err(SendError::Full)));
-        assert_eq!(link.dialled.send(Class::Background, &"report".into()).is_ok(), has_own_stream);
-        let mut left = 16 + usize::from(has_own_stream);
-        while left > 0 {
-            let Some(Event::Frames(Class::Background, frames)) = soon(link.acceptor_events.recv()).await else {
-                panic!("bulk frames arrive as background frames")
-            };
-            left -= frames.len();
-        }
+    let node = |name| bind_as(identity(&authority, name, Role::Node).with_layout(7), options.clone());
+    let ((a, _), (b, addr)) = (node("a"), node("b"));
+    let mut link = pair(&a, &b, &addr, "b").await;
+    // The runtime has one thread, so the writer empties no queue between these two calls.
+    assert_eq!(link.dialled.send_all_on(Route::Bulk, &vec![Bytes::from("page"); 17]), (16, Err(SendError::Full)));
+    assert_eq!(link.dialled.send(Class::Background, &"report".into()), Ok(()));
+    let mut left = 17;
+    while left > 0 {
+        let Some(Event::Frames(Class::Background, frames)) = soon(link.acceptor_events.recv()).await else {
+            panic!("bulk frames arrive as background frames")
+        };
+        left -= frames.len();
     }
 }
 

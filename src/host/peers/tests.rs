@@ -146,21 +146,27 @@ async fn members_connect_and_exchange_frames() {
     assert_eq!(a.peers.0.endpoint.stats().counts().links_dialled, 1);
     assert_eq!(b.peers.0.endpoint.stats().counts().links_dialled, 0);
 
-    // A member removed from the layout loses its link and is refused afterwards.
+    // A member removed from the layout loses its link. Its next link is that of a non-member, on which no data is sent.
     a.peers.set_members([]);
     a.sees(Seen::Down(b_id)).await;
     b.sees(Seen::Down(a_id)).await;
     timeout(Duration::from_secs(10), async {
-        while a.peers.refused().1 == 0 {
+        while a.peers.control_link(b_id).is_none() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     })
     .await
     .unwrap();
-    let report = &b.peers.report()[0];
-    assert!(!report.connected);
-    assert_eq!(b.peers.send(a_id, Class::Foreground, &Bytes::from_static(b"x")), Err(SendError::NotConnected));
-    assert_eq!(b.peers.report()[0].dropped.not_connected, 1);
+    assert!(!a.peers.connected(b_id));
+    assert_eq!(a.peers.send(b_id, Class::Foreground, &Bytes::from_static(b"x")), Err(SendError::NotMember));
+
+    // A frame for a member without a link is dropped and counted.
+    let silent = free_socket();
+    let (id, addr) = (NodeId::from_name("n3"), silent.local_addr().unwrap().to_string());
+    a.peers.set_members([PeerMember { id, name: "n3".to_owned(), addr }]);
+    assert_eq!(a.peers.send(id, Class::Foreground, &Bytes::from_static(b"x")), Err(SendError::NotConnected));
+    let report = &a.peers.report()[0];
+    assert!(!report.connected && report.dropped.not_connected == 1, "{report:?}");
 }
 
 #[tokio::test]

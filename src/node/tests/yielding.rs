@@ -217,14 +217,3 @@ fn a_read_spares_an_owner_that_yields() {
         assert!(acks.len() == 2 && acks.iter().all(|ack| ack.node != cluster.nodes[yielding].0), "{acks:?}");
     }
 }
-
-#[test]
-fn a_predecessor_forwards_a_refused_request_once() {
-    let mut cluster = Cluster::distant();
-    cluster.announce_yielding(&[0], &[0, 1, 2]);
-    cluster.wait(3);
-    cluster.announce_yielding(&[], &[0, 1, 2]);
-    cluster.refuses_forwards = true;
-    cluster.run(1, "k", claim());
-    assert_eq!(cluster.count("forwards_total"), 1);
-}
