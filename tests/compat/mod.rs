@@ -5,6 +5,7 @@
 
 mod backup;
 mod checks;
+mod cluster_samples;
 mod config;
 mod encodings;
 mod placement;
@@ -13,7 +14,6 @@ mod release;
 mod release_542bf59b;
 mod release_91e5e12c;
 mod resp;
-mod sample_acb5bda8;
 mod sample_cluster;
 mod serial_samples;
 mod store;

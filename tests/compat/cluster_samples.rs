@@ -1,6 +1,6 @@
-//! The stores, the backup, the feed cursor and the session token that commit acb5bda8 wrote keep working.
+//! The stores, backups, feed cursors and session tokens that the commits acb5bda8 (format 12) and d301d473 (format 13) wrote keep working.
 //!
-//! A new cluster of three nodes, with N = 2 and 8 partitions, ran `store-acb5bda8/commands.txt`, which repeats the commands
+//! For each, a new cluster of three nodes, with N = 2 and 8 partitions, ran `store-*/commands.txt`, which repeats the commands
 //! of the earlier samples and adds database 4. It had `resp.allow_flush` and a long `feed.retain`. The nodes were restarted
 //! once and finally killed with SIGKILL, so their data is partly in tables and partly in the write-ahead log. The backup was
 //! taken just before that kill.
@@ -14,8 +14,8 @@ use tidewater::internal::storage::Space;
 use crate::compat::release_542bf59b::{self, check_cursor};
 use crate::compat::sample_cluster::{SampleCluster, stored, verify_backup};
 
-const STORE: &str = "store-acb5bda8";
-const BACKUP: &str = "backup-acb5bda8";
+const FORMAT_12: &str = "acb5bda8";
+const FORMAT_13: &str = "d301d473";
 
 const SESSION: &[(&str, &str)] = &[("TW.CONSISTENCY READ all WRITE all TIMEOUT 10000", "OK"), ("SELECT 4", "OK")];
 
@@ -44,8 +44,28 @@ const WRITES: &[(&str, &str)] = &[
 ];
 
 #[tokio::test]
-async fn the_nodes_resume_the_cursor_and_the_session_and_serve_everything_in_their_stores() {
-    let cluster = SampleCluster::configure(STORE, 3, 2).await.with_long_log().start().await;
+async fn the_stores_of_format_12_serve_everything() {
+    check_stores(FORMAT_12).await;
+}
+
+#[tokio::test]
+async fn the_stores_of_format_13_serve_everything() {
+    check_stores(FORMAT_13).await;
+}
+
+#[tokio::test]
+async fn a_cluster_restored_from_format_12_serves_everything() {
+    check_restore(FORMAT_12).await;
+}
+
+#[tokio::test]
+async fn a_cluster_restored_from_format_13_serves_everything() {
+    check_restore(FORMAT_13).await;
+}
+
+/// The nodes must also resume the cursor and the session.
+async fn check_stores(commit: &str) {
+    let cluster = SampleCluster::configure(&format!("store-{commit}"), 3, 2).await.with_long_log().start().await;
     check_cursor(&cluster, &["added", "deleted", "ledger", "orders"], 0).await;
     let token = cluster.read("session.txt");
     for mut resp in cluster.connect().await {
@@ -57,26 +77,31 @@ async fn the_nodes_resume_the_cursor_and_the_session_and_serve_everything_in_the
     cluster.finish().await;
 }
 
-#[tokio::test]
-async fn a_cluster_restored_from_the_backup_resets_the_cursor_and_serves_everything() {
-    let cluster = SampleCluster::restore(BACKUP).await;
+/// The restored cluster must also reset the cursor.
+async fn check_restore(commit: &str) {
+    let cluster = SampleCluster::restore(&format!("backup-{commit}")).await;
     check_cursor(&cluster, &["added", "empty", "ledger", "orders"], 16_384).await;
     check(&cluster).await;
     cluster.finish().await;
 }
 
 #[tokio::test]
-async fn the_backup_passes_verification() {
-    verify_backup(BACKUP).await;
+async fn the_backups_pass_verification() {
+    for commit in [FORMAT_12, FORMAT_13] {
+        verify_backup(&format!("backup-{commit}")).await;
+    }
 }
 
 /// Without these records, the tests above would not show that a node accepts them.
 #[test]
 fn the_stores_hold_checkpoints_votes_operation_ids_indexes_and_users() {
-    for number in 1..=3 {
-        let records = stored(STORE, number, Space::Meta, b"");
-        for tag in *b"svozU" {
-            assert!(records.iter().any(|(key, _)| key[0] == tag), "n{number} has no record `{}`", char::from(tag));
+    for commit in [FORMAT_12, FORMAT_13] {
+        for number in 1..=3 {
+            let records = stored(&format!("store-{commit}"), number, Space::Meta, b"");
+            for tag in *b"svozU" {
+                let is_stored = records.iter().any(|(key, _)| key[0] == tag);
+                assert!(is_stored, "n{number} of {commit} has no record `{}`", char::from(tag));
+            }
         }
     }
 }
