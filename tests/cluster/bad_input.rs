@@ -345,7 +345,10 @@ fn unusable_data_directory_is_rejected_unchanged() {
         std::fs::write(&marker, good.replace(format_line, "format = 99")).expect("written");
         let before = listing(&second);
         let refused = node(&config, &[]).await.expect(1);
-        told(&refused.err, &["has format 99", &format!("reads only format {FORMAT}"), "the version that wrote it"]);
+        told(
+            &refused.err,
+            &["has format 99", &format!("reads only format 6 to format {FORMAT}"), "the version that wrote it"],
+        );
         assert_eq!(listing(&second), before, "it is as it was");
         std::fs::write(&marker, good).expect("written");
 

@@ -21,8 +21,9 @@ use bytes::Bytes;
 use tidewater::data::consistency::Consistency;
 use tidewater::data::decimal::Decimal;
 use tidewater::data::id::OpId;
-use tidewater::data::op::{Key, Op, Reply, Request, Response};
+use tidewater::data::op::{Key, Op, Reply, Request, RequestError, Response};
 use tidewater::data::types::Type;
+use tidewater::internal::data::attempt::Attempt;
 use tidewater::internal::data::mutation::Delta;
 use tidewater::internal::data::path::{Component, key_prefix, parse_row_key, row_key};
 use tidewater::internal::data::row::Row;
@@ -39,7 +40,6 @@ use tidewater::ring::slot;
 use crate::common::{Cli, PROGRAM};
 use crate::compat::checks::{CLUSTER_VERSION, STORE_FORMAT, format_of, until_scrubbed_clean};
 use crate::compat::release;
-use tidewater::internal::data::attempt::Attempt;
 
 const CLUSTER: &str = "compat";
 const PARTITIONS: u16 = 8;
@@ -112,7 +112,7 @@ async fn a_node_serves_everything_in_a_format_6_store() {
         }
     }
 
-    // A retry of an increment that the release applied is still recognized by its operation ID.
+    // A retry of an increment that the release applied is still recognized by its operation ID. The release stored no reply.
     let op_ids = release::read("format-6-operation-ids.txt");
     for prefix in [&flushed, &logged] {
         let key = format!("{prefix}retried-counter");
@@ -121,7 +121,8 @@ async fn a_node_serves_everything_in_a_format_6_store() {
         let increment = Op::Increment { by: Decimal::from_integer(7), integer: true };
         let request = Request { op_id, attempt: Attempt::Unmarked, remember: true, ..request(&key, increment) };
         let Response { result, receipt } = n1.handle().submit(request).await;
-        assert_eq!((result, receipt.duplicate), (Ok(Reply::Integer(7)), true), "{key}");
+        assert_eq!((result, receipt.duplicate), (Err(RequestError::ReplyLost), true), "{key}");
+        assert_eq!(mismatches(&n1, prefix).await, Vec::<String>::new(), "the retry has no effect");
     }
     let seeds = layout.members.iter().map(|member| member.quic.clone()).collect();
     let cli = Cli { program: PROGRAM.into(), seeds, folder: directory.path().to_owned() };
@@ -133,6 +134,15 @@ async fn a_node_serves_everything_in_a_format_6_store() {
     }
     let stopped = tokio::join!(n1.stop(), n2.stop(), n3.stop());
     assert!(matches!(stopped, (Ok(()), Ok(()), Ok(()))), "{stopped:?}");
+
+    let store = RocksStore::open(&DataFolder::store_in(&configs[0].data), RocksOptions::default()).unwrap();
+    let mut is_readable = Vec::new();
+    let mut visit = |key: &[u8], value: &[u8]| {
+        is_readable.push(inspect_checkpoint(key, value).is_some());
+        true
+    };
+    store.scan(Space::Meta, b"s", b"t", &mut visit).unwrap();
+    assert!(!is_readable.is_empty() && !is_readable.contains(&false), "checkpoints: {is_readable:?}");
 }
 
 /// `version-6/format-7` is the directory above after `upgrade finalize` and after the removal of n2 and n3. The node
@@ -164,7 +174,7 @@ async fn check_finalized_store(sample: &str, layout: u64) {
     assert_eq!(format_of(&config.data), STORE_FORMAT);
 }
 
-/// This build reads every record of the store, and would write the same bytes for it.
+/// This build reads every row, log entry and hint of the store without a migration, and would write the same bytes for it.
 #[test]
 fn every_record_in_a_format_6_store_round_trips() {
     let directory = tempfile::tempdir().unwrap();
@@ -184,7 +194,6 @@ fn every_record_in_a_format_6_store_round_trips() {
                 Space::Log => assert_eq!(codec::encode(&inspect_log(key, value).expect("a log entry").2), value),
                 Space::Hints => assert_eq!(codec::encode(&codec::decode::<Delta>(value, usize::MAX).unwrap()), value),
                 Space::Meta => {
-                    assert!(key[0] != b's' || inspect_checkpoint(key, value).is_some(), "a checkpoint is unreadable");
                     meta_tags.insert(char::from(key[0]));
                 }
             }

@@ -12,7 +12,11 @@ use crate::ring::view::View;
 
 /// Fails unless a backup may be taken now.
 pub(crate) fn check_record(record: &Record) -> Result<(), &'static str> {
-    if record.is_founded() { Ok(()) } else { Err("this node waits for its cluster, which `tidewater status` shows") }
+    if record.is_founded() {
+        Ok(())
+    } else {
+        Err("this new cluster waits for a member, which `tidewater status` names")
+    }
 }
 
 /// Returns the phase of a change in which the other layout's owners may alone have a write. A backup is then partial: the layout

@@ -85,7 +85,7 @@ fn each_missing_write_widens_the_expected_number_of_keys() {
 #[test]
 fn a_backup_needs_a_founded_cluster_in_any_phase() {
     let first = Record::first(layout(1, &["a"]));
-    assert!(check_record(&first).unwrap_err().contains("waits for its cluster"));
+    assert!(check_record(&first).unwrap_err().contains("waits for a member"));
     let stable = first.successor();
     assert_eq!(check_record(&stable), Ok(()));
     for phase in Phase::ALL {

@@ -89,7 +89,6 @@ async fn with_tls_the_api_needs_it_and_probes_do_not() {
 }
 
 async fn add_users(cluster: &Cluster, users: &[&str]) {
-    cluster.until_founded().await;
     let mut resp = cluster.resp(1).await;
     assert_eq!(resp.line("AUTH secret").await, "+OK");
     for user in users {
