@@ -36,6 +36,8 @@ mod memory;
 mod overlay;
 #[cfg(feature = "rocks")]
 mod rocks;
+#[cfg(all(test, feature = "rocks"))]
+pub(crate) mod samples;
 mod slow_disk;
 #[cfg(feature = "rocks")]
 mod sparse_cache;

@@ -189,15 +189,14 @@ fn each_version_gets_the_indexes_of_the_types_that_it_lacks() {
 #[cfg(feature = "rocks")]
 mod samples {
     use std::cell::Cell;
-    use std::fs;
-    use std::path::{Path, PathBuf};
+    use std::path::Path;
 
     use super::*;
     use crate::data::object::Object;
     use crate::data::path::{parse_row_key, row_prefix};
     use crate::node::backup::Inventory;
     use crate::node::replica::ordered::score_index::{LIST_ENTRIES, implied_by};
-    use crate::storage::{ReadOnlyStore, Visitor};
+    use crate::storage::Visitor;
 
     /// A store that fails once it has taken a number of commits.
     struct Failing<'a> {
@@ -227,37 +226,6 @@ mod samples {
         fn size_bytes(&self) -> u64 {
             self.store.size_bytes()
         }
-    }
-
-    /// Returns every RocksDB directory below `folder`.
-    fn stores_in(folder: &Path) -> Vec<PathBuf> {
-        if folder.join("CURRENT").exists() {
-            return vec![folder.to_owned()];
-        }
-        let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-        entries.filter(|path| path.is_dir()).flat_map(|path| stores_in(&path)).collect()
-    }
-
-    /// Returns the contents of the checkpoint of each member of each unencrypted sample backup.
-    fn backups_in(folder: &Path) -> Vec<(PathBuf, Contents)> {
-        let mut found = Vec::new();
-        for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
-            if path.is_dir() {
-                found.extend(backups_in(&path));
-            } else if folder.ends_with("manifests") {
-                let manifest: serde_json::Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
-                let members = manifest["backup"]["members"].as_object().filter(|_| manifest["format"] == 1);
-                for (name, member) in members.into_iter().flatten() {
-                    let scratch = tempfile::tempdir().unwrap();
-                    for file in member["files"].as_array().unwrap() {
-                        let object = folder.join("../objects").join(file["sha256"].as_str().unwrap());
-                        fs::copy(object, scratch.path().join(file["name"].as_str().unwrap())).unwrap();
-                    }
-                    found.push((path.join(name), contents(&ReadOnlyStore::open(scratch.path()).unwrap())));
-                }
-            }
-        }
-        found
     }
 
     fn store_of(contents: &Contents) -> MemoryStore {
@@ -292,9 +260,7 @@ mod samples {
 
     #[test]
     fn every_sample_ends_the_same_after_a_failure_at_any_commit() {
-        let (root, configured) = (Path::new("tests/compat"), layout(3, &["n1", "n2", "n3"]));
-        let open = |path: PathBuf| (path.clone(), contents(&ReadOnlyStore::open(&path).unwrap()));
-        let samples = Vec::from_iter(stores_in(root).into_iter().map(open).chain(backups_in(root)));
+        let (samples, configured) = (crate::storage::samples::read_all(contents), layout(3, &["n1", "n2", "n3"]));
         assert!(samples.len() > 20, "found only {} samples", samples.len());
         for (sample, before) in samples {
             let whole = store_of(&before);
@@ -307,6 +273,11 @@ mod samples {
             let partitions = ControlState::load(&whole).unwrap().map_or(8, |state| state.record.layout.partitions);
             Inventory::read(&whole, partitions, 0).unwrap();
 
+            let has_latest_format = before.contains_key(&(Space::Meta, KEY.to_vec()));
+            if has_latest_format {
+                assert!(before == after, "{sample:?} has changed");
+                continue;
+            }
             // Each attempt commits one batch, and fails at the next.
             let (interrupted, mut failures) = (store_of(&before), 0);
             assert!(run(&Failing { store: &interrupted, commits_left: 0.into() }, Some(&configured)).is_err());
