@@ -36,11 +36,11 @@ mod memory;
 mod overlay;
 #[cfg(feature = "rocks")]
 mod rocks;
-#[cfg(all(test, feature = "rocks"))]
-pub(crate) mod samples;
 mod slow_disk;
 #[cfg(feature = "rocks")]
 mod sparse_cache;
+#[cfg(all(test, feature = "rocks"))]
+pub(crate) mod tests;
 #[cfg(feature = "rocks")]
 mod torn_log;
 pub mod wipe;

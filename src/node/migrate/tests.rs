@@ -260,7 +260,7 @@ mod samples {
 
     #[test]
     fn every_sample_ends_the_same_after_a_failure_at_any_commit() {
-        let (samples, configured) = (crate::storage::samples::read_all(contents), layout(3, &["n1", "n2", "n3"]));
+        let (samples, configured) = (crate::storage::tests::read_samples(contents), layout(3, &["n1", "n2", "n3"]));
         assert!(samples.len() > 20, "found only {} samples", samples.len());
         for (sample, before) in samples {
             let whole = store_of(&before);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::{ReadOnlyStore, Storage};
 
 /// Applies `read` to each sample, and returns the results with the paths of the samples.
-pub(crate) fn read_all<T>(read: fn(&dyn Storage) -> T) -> Vec<(PathBuf, T)> {
+pub(crate) fn read_samples<T>(read: fn(&dyn Storage) -> T) -> Vec<(PathBuf, T)> {
     let root = Path::new("tests/compat");
     let open = |path: PathBuf| (path.clone(), read(&ReadOnlyStore::open(&path).unwrap()));
     stores_in(root).into_iter().map(open).chain(backups_in(root, read)).collect()
